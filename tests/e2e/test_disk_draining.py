@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -210,6 +211,24 @@ def test_a_backlog_that_has_filled_the_disk_drains_and_its_space_returns(make_cl
             # The log and its spare files may keep three eighths.
             wait_for(lambda: shutil.disk_usage(disk).free > 36 * MIB, "the space to return")
             wait_for(lambda: not refuses_writes(node), "producers to be accepted")
+
+
+def test_a_small_disk_gets_its_space_back_although_it_is_not_full(make_cluster, on_small_disk):  # noqa: F811
+    node = make_cluster(1, start=False, **PATIENT).nodes[0]
+    data = on_small_disk(node).parent / "data"
+
+    def has_large_checkpoint():
+        with suppress(FileNotFoundError):
+            return any(path.stat().st_size > 4 * MIB for path in data.glob("checkpoint-*"))
+        return True
+
+    with node.start().wait_ready().connect() as connection:
+        for count in range(1, 321):
+            assert connection("RPUSH", "queue", os.urandom(JOB_BYTES)) == count
+        assert connection("SAVE") == "OK"
+        assert has_large_checkpoint() and not refuses_writes(node)
+        assert connection("DEL", "queue") == 1
+    wait_for(lambda: not has_large_checkpoint(), "the checkpoint to be replaced")
 
 
 @pytest.mark.long

@@ -3,6 +3,8 @@
 //!
 //! Otherwise only the growth of the log causes a checkpoint, and a few deletes can remove gigabytes. A queue that is being drained would
 //! outdate one checkpoint after the other, so the replica waits until its data has stopped shrinking quickly.
+//!
+//! A keyspace in memory does the same where disk space is short.
 
 use keypact_data::Partition;
 use keypact_shared::env::{Env, Shared};
@@ -14,13 +16,17 @@ use crate::replica::Core;
 /// The data is shrinking quickly if it loses over `1 / QUICK_DIVISOR` of its size in this time.
 const INTERVAL_NS: u64 = 2_000 * MS;
 const QUICK_DIVISOR: u64 = 64;
-/// A checkpoint must free at least this fraction of `checkpoint_after_bytes`.
+/// A checkpoint must free at least this fraction of `checkpoint_after_bytes`, or of the free space if that is short.
 const GAIN_DIVISOR: u64 = 16;
 
-/// Whether a keyspace in memory should do the same, because the disk is full. A checkpoint that does not fit would take the rest of it.
+/// Whether the disk is full, but has room for a checkpoint. One that does not fit would take the rest of it.
 #[inline]
 pub(crate) fn relieves_full_disk(core: &Core, shared: &Shared) -> bool {
-    shared.disks.is_own_full() && core.checkpoint_bytes() < shared.disks.available_bytes / 2
+    shared.disks.is_own_full() && has_room(core, shared)
+}
+
+fn has_room(core: &Core, shared: &Shared) -> bool {
+    core.checkpoint_bytes() < shared.disks.available_bytes / 2
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +53,23 @@ impl Shrinking {
         self.next_look = None;
     }
 
+    /// Whether the checkpoint on disk takes space that is missed, and another would fit. A disk stops being full long before a queue has
+    /// drained, so it is enough that the checkpoint is large beside the free space.
+    #[inline]
+    pub(crate) fn is_space_short(&self, core: &Core, shared: &Shared) -> bool {
+        let is_large = self.stored_bytes > shared.disks.available_bytes / GAIN_DIVISOR;
+        (is_large || shared.disks.is_own_full()) && has_room(core, shared)
+    }
+
+    /// The least that replacing the checkpoint must free.
+    fn gain_bytes_min(&self, core: &Core, env: &Env<'_>) -> u64 {
+        let mut scale_bytes = env.config().checkpoint_after_bytes as u64;
+        if self.is_space_short(core, env.shared) {
+            scale_bytes = scale_bytes.min(env.shared.disks.available_bytes);
+        }
+        (core.checkpoint_bytes() / 2).max(scale_bytes / GAIN_DIVISOR)
+    }
+
     /// Jobs free deleted values, and tell nobody when that leaves a file unused. So an idle replica must wake once more to look.
     fn follow_deletions(&mut self, core: &Core, env: &mut Env<'_>) {
         let linked_bytes = core.linked_bytes();
@@ -69,7 +92,7 @@ impl Shrinking {
             return false;
         }
         let bytes = core.checkpoint_bytes();
-        let gain_bytes_min = (bytes / 2).max(env.config().checkpoint_after_bytes as u64 / GAIN_DIVISOR);
+        let gain_bytes_min = self.gain_bytes_min(core, env);
         let is_urgent = relieves_full_disk(core, env.shared) && frees_files(core, 0);
         if self.stored_bytes <= bytes + gain_bytes_min && !is_urgent && !frees_files(core, bytes / 2) {
             self.next_look = None;

@@ -23,7 +23,6 @@ use keypact_support::units::MS;
 use super::core::entries;
 use super::core::loan::{Borrower, Terms};
 use super::{Replica, draft};
-use crate::checkpoints::shrinking::relieves_full_disk;
 use crate::executor::CommandExecutor;
 use crate::health::monitor;
 use crate::maintenance;
@@ -125,7 +124,8 @@ impl Replica {
         if self.residency.is_on_disk() {
             self.core.links_checkpoints = env.shared.links_checkpoints();
         }
-        let returns_space = self.residency.is_on_disk() || relieves_full_disk(&self.core, env.shared);
+        let returns_space = self.residency.is_on_disk()
+            || self.storage.checkpoints.shrinking.is_space_short(&self.core, env.shared);
         if returns_space && self.storage.take_shrinking(&self.core, env) {
             self.rewrite_checkpoint(env);
         }
