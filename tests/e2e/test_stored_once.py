@@ -1,5 +1,7 @@
 """A disk keyspace stores a cold value once: its checkpoints refer to the spill files, and a restart does not read those."""
 
+from pathlib import Path
+
 import pytest
 from backlogs import Backlog, ask, file_bytes
 from changing import keyspace, pipeline, wait_for_equal_replicas
@@ -102,3 +104,46 @@ def test_a_purge_rewrites_the_files_of_default(make_cluster):
     wait_for(lambda: "purged keyspace patients" in eu.log(), "the purge", timeout=60)
     wait_for(lambda: files_with(eu, b"diagnosis") == [], "the files to be deleted")
     assert eu("GET", "patients:1") == b"diagnosis" * 10 and eu("GET", "199") == b"x" * 90
+
+
+def assert_restart_needs_only_links(nodes):
+    """Kills the nodes once their checkpoints are linked, and starts them again."""
+
+    def is_linked(node):
+        return file_bytes(node, "**/checkpoint-*") < DATA_BYTES / 4 < file_bytes(node, "**/spill-*.dat")
+
+    wait_for(lambda: all(map(is_linked, nodes)), "linked checkpoints", timeout=60)
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_ready()
+
+
+@pytest.mark.long
+def test_each_core_of_a_host_restarts_from_its_own_files(make_cluster):
+    cluster = make_cluster(cores=2, env=NO_MEMORY, checkpoint_after_bytes=MIB, **PATIENT)
+    first = cluster.nodes[0]
+    wait_for(lambda: len(first("KEYSPACE", "NODES")) == 6, "all cores to join", timeout=60)
+    assert keyspace(first, "CREATE d PARTITIONS 4 STORAGE disk") == "OK"
+    fill_and_save(first)
+    assert_restart_needs_only_links(cluster.nodes)
+    wait_for_equal_replicas(first)
+    check(first, NUMBERS)
+
+
+@pytest.mark.long
+def test_a_reader_with_a_wrong_clock_gets_the_values_and_stores_them_once(make_cluster):
+    options = {"env": NO_MEMORY, "checkpoint_after_bytes": MIB, **PATIENT}
+    cluster = make_cluster(init=("--regions", "us,us,eu"), start=False, **options)
+    us, _, eu = cluster.nodes
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    eu.env = NO_MEMORY | {"LD_PRELOAD": str(library), "FAKETIME": "-10", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    wait_for_regions(cluster.start().nodes)
+    assert keyspace(us, "CREATE d HOME us SURVIVE zone REPLICAS 2 READS stale STORAGE disk") == "OK"
+    fill_and_save(us)
+    assert keyspace(us, "ALTER d READERS eu") == "OK"
+    assert_restart_needs_only_links([eu])
+    wait_for_equal_replicas(us)
+    check(eu, NUMBERS)
