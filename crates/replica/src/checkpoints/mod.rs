@@ -116,12 +116,12 @@ struct Checkpoint {
     progress: (u64, u64),
     /// The size of the data at capture.
     data_bytes: u64,
-    /// On a full disk, what the log may grow by until this checkpoint has returned space.
+    /// What the disk lets the log grow by until this checkpoint has returned space.
     log_growth_bytes_max: Option<u64>,
 }
 
 impl Checkpoint {
-    /// Whether the log takes a full disk's space too fast for it. Half of the limit is free, and the rest follows its progress.
+    /// Whether the log takes the disk's free space too fast for it. Half of the limit is free, and the rest follows its progress.
     fn is_outrun_by_log(&self, log_bytes: usize) -> bool {
         self.log_growth_bytes_max.filter(|_| self.has_begun).is_some_and(|limit_bytes| {
             let (done, total) = self.progress;

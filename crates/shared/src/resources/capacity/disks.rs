@@ -152,10 +152,12 @@ impl Disks {
         self.is_overgrown = data_bytes - self.least_data_bytes > growth_bytes_max;
     }
 
-    /// What the log may take of this node's full disk while a checkpoint of this size is written, so that it does not become exhausted.
-    /// `None` if it has space, or if the checkpoint may never end, so that nothing should wait for it.
+    /// What the log may take of this node's disk while a checkpoint of this size is written, so that it does not become exhausted. The
+    /// disk need not be full yet, since the checkpoint itself may fill it.
+    ///
+    /// `None` if the free space is unknown, or if the checkpoint may never end, so that nothing should wait for it.
     pub fn log_bytes_beside(&self, checkpoint_bytes: u64, log_segment_bytes: u64) -> Option<u64> {
-        let left_bytes = self.available_bytes.checked_sub(checkpoint_bytes).filter(|_| self.is_own_full())?;
+        let left_bytes = self.available_bytes.checked_sub(checkpoint_bytes).filter(|bytes| *bytes > 0)?;
         // One segment must stay free, and the log allocates another ahead of its use.
         let usable_bytes = left_bytes.saturating_sub(2 * log_segment_bytes + FULL_DISK_BYTES_MIN);
         Some(usable_bytes.max(log_segment_bytes / 2))
@@ -182,5 +184,21 @@ impl Disks {
     #[inline]
     pub fn is_any_full(&self) -> bool {
         self.is_own_full() || !self.peers.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_checkpoint_that_will_fill_the_disk_limits_the_log() {
+        let mut disks = Disks::default();
+        assert_eq!(disks.log_bytes_beside(0, 2 * MIB), None);
+        disks.set_own(DiskSpace::Ample, 36 * MIB);
+        assert_eq!(disks.log_bytes_beside(20 * MIB, 2 * MIB), Some(10 * MIB));
+        assert_eq!(disks.log_bytes_beside(40 * MIB, 2 * MIB), None);
     }
 }
