@@ -33,7 +33,7 @@ pub(super) fn console(context: &Context) -> Result<String, Failure> {
     let editor = "examples/editor";
     // tsc needs the types of the editor's dependencies.
     Task::new(context.repository, "npm").arguments(["ci", "--include=dev", "--prefix", editor]).run()?;
-    for tool in [["oxlint@1.99.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
+    for tool in [["oxlint@1.101.0", "oxlint", "--deny-warnings"], ["typescript@7.1.2", "tsc", "--project"]] {
         for directory in ["crates/console/pages", editor] {
             Task::new(context.repository, "npx")
                 .arguments(["--yes", "--package"])
