@@ -1,5 +1,5 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t keypact:0.1.2 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist -p keypact-cli --no-default-features

@@ -20,8 +20,8 @@ jobs:
 
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup override set 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup override set 1.100
 
       - name: Test the crates that call the system
         run: cargo test --locked --package keypact-storage --package keypact-server

@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 120
     container:
       # The packages need the glibc of the system that builds them, and the image gets its libraries.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create mount and network namespaces.
       options: --privileged
     steps:
@@ -59,7 +59,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

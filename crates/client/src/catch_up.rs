@@ -104,7 +104,7 @@ mod tests {
             (parts[0].parse().unwrap(), (parts[1].parse().unwrap(), parts[2].split(',').map(log).collect()))
         };
         let positions: Positions = text.split(' ').map(keyspace).collect();
-        format!("f{}", URL_SAFE_NO_PAD.encode(postcard::to_allocvec(&(positions, [0_u8; 7])).unwrap()))
+        format!("f{}", URL_SAFE_NO_PAD.encode(postcard::to_vec(&(positions, [0_u8; 7])).unwrap()))
     }
 
     fn outcome(barrier: &str, cursor: String, is_empty: bool) -> &'static str {

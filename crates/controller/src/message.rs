@@ -188,7 +188,7 @@ pub(crate) struct Inquiry {
 
 impl Message {
     pub(crate) fn send(&self, cx: &mut Services<'_>, to: NodeId) {
-        let bytes = postcard::to_allocvec(self).expect("a vector takes any length");
+        let bytes = postcard::to_vec(self).expect("a vector takes any length");
         let is_bulk = bytes.len() > CONTROL_BYTES_MAX
             || matches!(self, Message::Entries { .. } | Message::Snapshot { .. });
         cx.send(to, if is_bulk { Traffic::Bulk } else { Traffic::Control }, Bytes::from(bytes));

@@ -205,7 +205,7 @@ fn exponent(text: &[u8], marks: [u8; 2]) -> Option<i64> {
 
 fn decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let (digits, behind_point, rest) = mantissa_digits(text, u8::is_ascii_digit)?;
-    let power = exponent(rest, [b'e', b'E'])? - behind_point;
+    let power = exponent(rest, *b"eE")? - behind_point;
     let leading = digits.iter().take_while(|&&digit| digit == b'0').count();
     let digits = &digits[leading..];
     if digits.is_empty() {
@@ -243,7 +243,7 @@ fn quotient_bits(dividend: BigUint, divisor: BigUint) -> (u128, bool, i32) {
 
 fn hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let (digits, behind_point, rest) = mantissa_digits(text, u8::is_ascii_hexdigit)?;
-    let power = exponent(rest, [b'p', b'P'])?;
+    let power = exponent(rest, *b"pP")?;
     let (mut bits, mut more, mut dropped) = (0u128, false, 0i64);
     for digit in digits {
         let digit = char::from(digit).to_digit(16).expect("only hexadecimal digits were taken");

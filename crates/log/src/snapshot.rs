@@ -50,7 +50,7 @@ impl CheckpointMeta {
         let Position { index, term } = self.position;
         assert!(index.max(term) <= COUNT_MAX, "index and term are at most 2^62");
         let fields = MetaFields { version: META_VERSION, index, term, stamp_ms: self.stamp_ms };
-        postcard::to_allocvec(&fields).expect("encoding into a Vec cannot fail").into()
+        postcard::to_vec(&fields).expect("encoding into a Vec cannot fail").into()
     }
 
     /// Encodes the metadata with `members`, the group's configuration at that position in the protocol's own
@@ -63,7 +63,7 @@ impl CheckpointMeta {
         let Position { index, term } = self.position;
         assert!(index.max(term) <= COUNT_MAX, "index and term are at most 2^62");
         let fields = MetaFields { version: META_VERSION_MEMBERS, index, term, stamp_ms: self.stamp_ms };
-        postcard::to_allocvec(&MemberFields { fields, members }).expect("a Vec can grow").into()
+        postcard::to_vec(&MemberFields { fields, members }).expect("a Vec can grow").into()
     }
 
     /// Decodes the output of [`CheckpointMeta::encode`] or [`CheckpointMeta::encode_with`], ignoring any
@@ -335,7 +335,7 @@ mod tests {
         let position = Position { index: 9, term: 2 };
         assert_eq!(CheckpointMeta::decode(&meta(9)), Some(CheckpointMeta { position, stamp_ms: 7 }));
         let huge = MetaFields { version: META_VERSION, index: COUNT_MAX + 1, term: 2, stamp_ms: 7 };
-        assert_eq!(CheckpointMeta::decode(&postcard::to_allocvec(&huge).expect("a Vec can grow")), None);
+        assert_eq!(CheckpointMeta::decode(&postcard::to_vec(&huge).expect("a Vec can grow")), None);
         let with = CheckpointMeta { position, stamp_ms: 7 }.encode_with(b"who");
         let known = Some((CheckpointMeta { position, stamp_ms: 7 }, Bytes::from_static(b"who")));
         assert_eq!(CheckpointMeta::decode_with(&with), known);

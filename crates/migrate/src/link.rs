@@ -90,7 +90,7 @@ pub(super) fn item(value: &Value, index: usize) -> &Value {
 
 /// Looks up a name in a flat array of names and values. Null if it is missing.
 pub(crate) fn field<'a>(map: &'a Value, name: &str) -> &'a Value {
-    let pair = items(map).chunks_exact(2).find(|pair| bytes(&pair[0]) == name.as_bytes());
+    let pair = items(map).as_chunks::<2>().0.iter().find(|pair| bytes(&pair[0]) == name.as_bytes());
     pair.map_or(&Value::Null, |pair| &pair[1])
 }
 

@@ -150,7 +150,7 @@ impl Registration {
         }
         let fields = peer.call(&[b"FOLLOWER", b"ATTACH", self.destination.as_bytes()])?.map_err(refused)?;
         let value_of = |name: &[u8]| {
-            let pair = fields.chunks_exact(2).find(|pair| pair[0] == name);
+            let pair = fields.as_chunks::<2>().0.iter().find(|pair| pair[0] == name);
             pair.and_then(|pair| number::<u64>(&pair[1])).ok_or_else(unexpected)
         };
         if self.run < value_of(b"run")? && !NodeBug::SupersededRunContinues.is_planted() {

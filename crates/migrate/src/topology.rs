@@ -67,9 +67,10 @@ impl Topology {
             let [first, last] = [0, 1].map(|at| integer(item(range, at)).unwrap_or_default() as u16);
             let primary = address(item(range, 2));
             nodes.extend(items(range).iter().skip(2).map(address));
+            let slots = first..=last;
             match shards.iter_mut().find(|shard| shard.primary == primary) {
-                Some(shard) => shard.slots.push(first..=last),
-                None => shards.push(Shard { primary, slots: vec![first..=last] }),
+                Some(shard) => shard.slots.push(slots),
+                None => shards.push(Shard { primary, slots: vec![slots] }),
             }
         }
         nodes.compact_sort();

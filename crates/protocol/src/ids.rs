@@ -24,25 +24,35 @@ macro_rules! id {
 
 id!(
     /// Identifies a node of the cluster.
-    NodeId, u64, "n"
+    NodeId,
+    u64,
+    "n"
 );
 id!(
     /// Identifies a replication group: the replicas of one partition, or of the catalog.
-    GroupId, u64, "g"
+    GroupId,
+    u64,
+    "g"
 );
 id!(
     /// A log sequence number: a position in one node's write-ahead log, which all of its groups share. Each
     /// appended record takes the next number. `Lsn(0)` precedes the first record and is always durable.
-    Lsn, u64, "l"
+    Lsn,
+    u64,
+    "l"
 );
 id!(
     /// Identifies a request on the node that accepted it. It is unique until that node restarts.
-    RequestId, u64, "r"
+    RequestId,
+    u64,
+    "r"
 );
 id!(
     /// Distinguishes the successive data directories of a node. A node that lost its disk rejoins with the
     /// next incarnation; a restart does not change it.
-    Incarnation, u64, "i"
+    Incarnation,
+    u64,
+    "i"
 );
 
 impl Lsn {

@@ -17,7 +17,7 @@ pub(crate) struct Bank {
 }
 
 fn apply(accounts: &mut BTreeMap<String, i64>, effect: &str) {
-    for change in effect.split_whitespace().collect::<Vec<_>>().chunks_exact(2) {
+    for change in effect.split_whitespace().collect::<Vec<_>>().as_chunks::<2>().0 {
         *accounts.entry(change[0].into()).or_insert(100) += change[1].parse::<i64>().expect("our number");
     }
 }

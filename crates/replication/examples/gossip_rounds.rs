@@ -63,7 +63,7 @@ impl Group {
         out.delivered.clear();
         out.replies.clear();
         let from = NodeId(at as u64 + 1);
-        let sent: Vec<(NodeId, Message)> = out.sent.drain(..).collect();
+        let sent: Vec<(NodeId, Message)> = std::mem::take(&mut out.sent);
         for (to, message) in sent {
             self.encoded.clear();
             message.encode(&mut self.encoded);

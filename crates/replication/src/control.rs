@@ -231,8 +231,7 @@ impl<M: Wire> Wire for Frame<M> {
             }
             Content::Signal { epoch, signal } => {
                 out.push(TAG_SIGNAL);
-                *out =
-                    postcard::to_extend(&(epoch, signal), core::mem::take(out)).expect("a vector can grow");
+                postcard::to_extend(&(epoch, signal), out).expect("a vector can grow");
             }
         }
     }

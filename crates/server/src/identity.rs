@@ -105,7 +105,7 @@ impl Identity {
 
     fn decode(bytes: &[u8]) -> Result<Identity, String> {
         let (identity, rest) =
-            postcard::take_from_bytes::<Identity>(bytes).map_err(|e| format!("cannot decode it: {e}"))?;
+            postcard::take_from_bytes::<Identity>(bytes).map_err(|_| "cannot decode it")?;
         let joins = match rest {
             [] => false,
             [JOINS] => true,
@@ -127,7 +127,7 @@ impl Identity {
 pub fn init(folder: &Path, identity: &Identity) -> Result<(), ServeError> {
     let disk = FileDisk::open(folder)?;
     let mut opened = Folder::open(disk)?;
-    let mut bytes = postcard::to_allocvec(identity).map_err(|e| ServeError::Identity {
+    let mut bytes = postcard::to_vec(identity).map_err(|e| ServeError::Identity {
         folder: folder.display().to_string(),
         what: format!("it can't be written: {e}"),
     })?;
@@ -185,7 +185,7 @@ mod tests {
         let member =
             |id| Member { id, incarnation: 1, resp: String::new(), peer: String::new(), http: String::new() };
         let identities = Identity::of_new_cluster("test", &[member(1), member(2)]);
-        let bytes = |identity: &Identity| postcard::to_allocvec(identity).expect("it can be written");
+        let bytes = |identity: &Identity| postcard::to_vec(identity).expect("it can be written");
         let good = bytes(&identities[1]);
         assert_eq!(Identity::decode(&good).expect("it is good"), identities[1]);
         let joining = Identity::decode(&[&good[..], &[JOINS]].concat()).expect("it is good");

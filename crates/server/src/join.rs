@@ -159,7 +159,7 @@ impl Token {
 
     fn seal(&self, message: &impl Serialize, context: &[u8]) -> Vec<u8> {
         let nonce = random::bytes();
-        let mut bytes = postcard::to_allocvec(message).expect("a vector takes any length");
+        let mut bytes = postcard::to_vec(message).expect("a vector takes any length");
         let sealed = self.key().seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
             Aad::from(context),

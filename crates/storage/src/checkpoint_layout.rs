@@ -169,7 +169,7 @@ fn read_table<F: File>(
     }
     let mut next = first_chunk;
     let mut chunks = Vec::with_capacity(table.len() / ENTRY_BYTES);
-    for entry in table.chunks_exact(ENTRY_BYTES) {
+    for entry in table.as_chunks::<ENTRY_BYTES>().0 {
         let chunk =
             ChunkEntry { offset: u64_at(entry, 0), bytes: u32_at(entry, 8), checksum: u64_at(entry, 16) };
         if chunk.offset != next || chunk.bytes as usize > CHUNK_BYTES_MAX {

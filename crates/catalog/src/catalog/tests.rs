@@ -218,7 +218,7 @@ fn a_refusal_keeps_its_released_encoding() {
     };
     let refusal = Refusal { entry: EntryId::of(&delivery), remedy: Remedy::Skip };
     let released = [0, 11, 5, 7, 3, 0xe8, 0x07, 9, 0];
-    assert_eq!(postcard::to_allocvec(&refusal.put(GroupId(7))).unwrap(), released);
+    assert_eq!(postcard::to_vec(&refusal.put(GroupId(7))).unwrap(), released);
 
     let change: RecordChange = postcard::from_bytes(&released).unwrap();
     let mut catalog = Catalog::of_nodes(1);

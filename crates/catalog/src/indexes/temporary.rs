@@ -44,7 +44,7 @@ impl ExpiryMark {
     /// Sets or removes the mark of the index with this key.
     pub fn change(index: &[u8], mark: Option<ExpiryMark>) -> RecordChange {
         let key = ExpiryMark::key(index);
-        match mark.map(|mark| postcard::to_allocvec(&mark).expect("a vector takes any length")) {
+        match mark.map(|mark| postcard::to_vec(&mark).expect("a vector takes any length")) {
             Some(value) => RecordChange::Put { table: Table::Indexes, key, value: value.into() },
             None => RecordChange::Delete { table: Table::Indexes, key },
         }

@@ -122,7 +122,7 @@ impl Databases {
             (SwapStep::Cancel(swap), Some(pending)) if swap == pending => {}
             _ => return Err("another SWAPDB is in progress; try again".to_owned()),
         }
-        let value = postcard::to_allocvec(&next).expect("a vector takes any length").into();
+        let value = postcard::to_vec(&next).expect("a vector takes any length").into();
         Ok(RecordChange::Put { table: Table::Databases, key: Bytes::from_static(KEY), value })
     }
 }

@@ -48,7 +48,7 @@ impl CatalogCommand {
     /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector takes any length")
+        postcard::to_vec(self).expect("a vector takes any length")
     }
 
     /// Reads back what [`CatalogCommand::encode`] wrote.

@@ -120,7 +120,7 @@ fn from_version_1(bytes: &[u8]) -> Result<Catalog, DecodeError> {
 }
 
 fn put(value: &impl Serialize, out: &mut BytesMut) {
-    out.extend_from_slice(&postcard::to_allocvec(value).expect("a vector takes any length"));
+    out.extend_from_slice(&postcard::to_vec(value).expect("a vector takes any length"));
 }
 
 /// The chunks of a catalog. Each takes time in proportion to its own size.

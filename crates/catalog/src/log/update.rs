@@ -141,7 +141,7 @@ impl Update {
     }
 
     pub fn encode(&self) -> Bytes {
-        Bytes::from(postcard::to_extend(self, vec![TAG]).expect("a vector takes any length"))
+        Bytes::from(postcard::to_vec(&(TAG, self)).expect("a vector takes any length"))
     }
 }
 

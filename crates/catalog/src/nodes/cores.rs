@@ -120,7 +120,7 @@ mod tests {
         let plain = Location::new("zone", "host");
         for location in [plain.clone(), plain.with_region("eu")] {
             let location = location.with_core(Some(Core::new(2, 4, "db1:7001")));
-            let stored = postcard::to_allocvec(&location).unwrap();
+            let stored = postcard::to_vec(&location).unwrap();
             assert_eq!(postcard::from_bytes::<Location>(&stored).unwrap(), location);
         }
     }

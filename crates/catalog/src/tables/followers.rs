@@ -176,7 +176,7 @@ impl Followers {
             if run != registered && run.number <= registered.number {
                 return Err(format!("run {} has taken over database {database}", registered.number));
             }
-            let value = postcard::to_allocvec(&Row { epoch, run }).expect("a vector takes any length");
+            let value = postcard::to_vec(&Row { epoch, run }).expect("a vector takes any length");
             rows.push(RecordChange::put(Table::Followers, &[database], &value));
         }
         Ok(rows)

@@ -66,8 +66,8 @@ impl Refusal {
 
     fn key(self, group: GroupId) -> Bytes {
         let key = match self.remedy {
-            Remedy::Skip | Remedy::SkipWithResends => postcard::to_allocvec(&(group.0, self.entry)),
-            Remedy::ExpirePlainly(key) => postcard::to_allocvec(&(group.0, self.entry, key)),
+            Remedy::Skip | Remedy::SkipWithResends => postcard::to_vec(&(group.0, self.entry)),
+            Remedy::ExpirePlainly(key) => postcard::to_vec(&(group.0, self.entry, key)),
         };
         key.expect("a vector takes any length").into()
     }

@@ -78,7 +78,7 @@ impl Shares {
         let row = if ranges.is_empty() {
             Vec::new()
         } else {
-            postcard::to_allocvec(&ranges).expect("a vector takes any length")
+            postcard::to_vec(&ranges).expect("a vector takes any length")
         };
         vec![
             RecordChange::Expect { table: Table::Shares, revision: tables.revision(Table::Shares) },

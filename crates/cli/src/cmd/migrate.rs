@@ -235,7 +235,7 @@ impl Export {
 fn split_database(location: &str) -> Result<(&str, Option<u64>), Failure> {
     let (address, rest) = location.split_at(location.find(['/', '?']).unwrap_or(location.len()));
     let rest = rest.trim_matches('/');
-    let number = Some(rest.strip_prefix("?db=").unwrap_or(rest)).filter(|_| !rest.is_empty());
+    let number = (!rest.is_empty()).then(|| rest.strip_prefix("?db=").unwrap_or(rest));
     let invalid = |_| Failure::cannot("end the URL after the port, or after a database number as in /3");
     Ok((address, number.map(str::parse).transpose().map_err(invalid)?))
 }

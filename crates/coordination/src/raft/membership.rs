@@ -419,7 +419,7 @@ impl Membership {
         let rows = self.members.iter().map(|m| (m.id.0, m.incarnation.0, m.seat.byte()));
         let rows: Vec<(u64, u64, u8)> = rows.collect();
         assert!(rows.len() <= GROUP_MAX && self.voters() > 0, "the configuration is valid");
-        postcard::to_allocvec(&(VERSION, rows)).expect("a Vec can grow")
+        postcard::to_vec(&(VERSION, rows)).expect("a Vec can grow")
     }
 
     /// Decodes the output of [`Membership::encode`].

@@ -4,6 +4,7 @@
 //! metadata and chunk data.
 
 use alloc::vec::Vec;
+use core::convert::Infallible;
 
 use bytes::{Buf, Bytes};
 use keypact_log::{Entry, Kind, Position};
@@ -303,14 +304,16 @@ struct Appender<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appender<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -202,7 +202,7 @@ impl Reservation {
         let capacity_bytes = self.account.capacity_bytes();
         let grow = |used: usize| used.checked_add(added_bytes).filter(|total| *total <= capacity_bytes);
         let totals = &*self.account.0;
-        if totals.used_bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
+        if totals.used_bytes.try_update(Relaxed, Relaxed, grow).is_err() {
             return Err(Shortage::Contended { needed_bytes: bytes });
         }
         totals.used_bytes_by_purpose[self.purpose as usize].fetch_add(added_bytes, Relaxed);

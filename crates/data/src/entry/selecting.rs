@@ -177,7 +177,7 @@ impl Redirect {
     /// `None` for any other reply.
     pub fn of(reply: &Value) -> Option<Redirect> {
         let Value::Error(error) = reply else { return None };
-        let mut words = Some(&error.message).filter(|_| Redirect::is_in(reply))?.splitn(4, ' ');
+        let mut words = Redirect::is_in(reply).then_some(&error.message)?.splitn(4, ' ');
         let position = words.next()?.parse().ok()?;
         let has_used_data = words.next()?.parse().ok()?;
         let database = words.next()?.parse().ok()?;

@@ -50,7 +50,7 @@ impl DiskDebt {
             let sum = bytes.saturating_add(growth_bytes);
             (growth_bytes == 0 || sum <= limit_bytes).then_some(sum)
         };
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
     }
 }
 

@@ -18,7 +18,6 @@ use crate::command::context::Write;
 use crate::command::cost::weights::{KEY, LOADED_BYTE};
 use crate::command::cost::{Estimate, Meter};
 use crate::commands::internal::{BEGIN_PROVISIONAL, END_PROVISIONAL};
-use crate::containers::u64_at;
 use crate::entry::once::table::records;
 use crate::values::Kind;
 use crate::values::collection::Collection;
@@ -93,7 +92,7 @@ impl ProvisionalTime {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<ProvisionalTime> {
-        let mut numbers = bytes.chunks_exact(8).map(|number| u64_at(number, 0));
+        let mut numbers = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         let skipped_ms = numbers.next()?;
         let scale = u32::try_from(numbers.next()?).ok().filter(|scale| *scale < u64::BITS)?;
         let deadlines = TimeSet { scale, intervals: numbers.collect() };

@@ -134,7 +134,7 @@ impl Statement {
             return Ok(statement);
         }
         if command.spec().is_keyspace_wide() {
-            match layout.groups(Some(database).filter(|_| name != "flushall")) {
+            match layout.groups((name != "flushall").then_some(database)) {
                 groups if groups.len() <= 1 => {}
                 groups if command.spec().across == Across::Everywhere => {
                     statement.method = Method::Everywhere(groups)
@@ -485,7 +485,7 @@ impl Statement {
 
     /// `listed` alternates members and scores, whose text reads back exactly.
     fn move_scored(&self, listed: &Value, steps: &mut Vec<Step>) -> Value {
-        let pairs = || items(listed).chunks_exact(2).map(|pair| [&pair[0], &pair[1]]);
+        let pairs = || items(listed).as_chunks::<2>().0.iter().map(|pair| [&pair[0], &pair[1]]);
         if pairs().len() == 0 {
             return Value::NullArray;
         }

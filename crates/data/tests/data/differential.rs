@@ -95,7 +95,7 @@ fn normalize(name: &str, mut reply: Value) -> Value {
         }
         _ if name == "XINFO" => {
             drop_optional_fields(value);
-            for pair in children(value).chunks_exact_mut(2) {
+            for pair in children(value).as_chunks_mut::<2>().0 {
                 if pair[0].as_bytes().is_some_and(|field| VARYING.contains(&field)) {
                     *pair[1] = Value::Null;
                 } else if *pair[0] == Value::bulk("inactive") && *pair[1] != Value::Integer(-1) {

@@ -294,7 +294,8 @@ fn a_copy_keeps_no_page_of_a_collection_in_memory() {
     let (mut replica, ..) = with_large_collections();
     replica.partition.walker().begin_copy(1, Selector::All, Format::Logged);
     for round in 0..2 {
-        for n in (0..ITEMS).step_by(20) {
+        // The highest scores stay on disk, because only a collection that has runs is sealed for a copy.
+        for n in (0..ITEMS * 9 / 10).step_by(20) {
             replica.run(&format!("ZADD zset0 {n} added{round}-{n}"));
         }
         let spillable_bytes = replica.partition.storage().occupancy().spillable_bytes;

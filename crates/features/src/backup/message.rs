@@ -113,7 +113,7 @@ impl Message {
     }
 
     pub(super) fn send_with(&self, cx: &mut Services<'_>, to: NodeId, page: &[u8]) {
-        let mut bytes = postcard::to_allocvec(self).expect("a vector takes any length");
+        let mut bytes = postcard::to_vec(self).expect("a vector takes any length");
         bytes.extend_from_slice(page);
         cx.send(to, if page.is_empty() { Traffic::Control } else { Traffic::Bulk }, bytes.into());
     }

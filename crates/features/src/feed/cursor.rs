@@ -110,7 +110,7 @@ pub(super) trait Text: Serialize + DeserializeOwned {
     const LETTER: char;
 
     fn to_text(&self, cx: &Services<'_>) -> String {
-        let mut bytes = postcard::to_allocvec(self).expect("a vector takes any length");
+        let mut bytes = postcard::to_vec(self).expect("a vector takes any length");
         bytes.extend_from_slice(&checksum(cx, Self::LETTER, &bytes));
         let mut text = String::from(Self::LETTER);
         URL_SAFE_NO_PAD.encode_string(bytes, &mut text);

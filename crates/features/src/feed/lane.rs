@@ -173,7 +173,7 @@ impl Lane {
         }
         self.fetched = self.fetched.max(position);
         self.end = Some(window.end.max(self.seen.position));
-        self.goal = self.goal.or(Some(window.end).filter(|_| !(window.is_moving && self.is_current)));
+        self.goal = self.goal.or((!(window.is_moving && self.is_current)).then_some(window.end));
         self.next_time_ms = window.time_ms;
         for ((_, known), position) in self.fences.iter_mut().zip(&window.fences) {
             *known = known.or(position.filter(|position| *position <= window.end));

@@ -292,7 +292,7 @@ impl Merge {
                     return Err(lost(self.plan.keyspace_of(other).name()));
                 }
                 (_, _, lookup) => {
-                    lane.wanted = lane.wanted.or(Some(id).filter(|_| lookup.is_none()));
+                    lane.wanted = lane.wanted.or(lookup.is_none().then_some(id));
                     lane.owes_share = is_reading;
                     wait = wait.or(Some(Wait::Outside));
                 }

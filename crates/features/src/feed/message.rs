@@ -206,7 +206,7 @@ pub(super) type Envelope = (Message, Vec<Bytes>);
 pub(super) fn encode(envelopes: &[Envelope]) -> Bytes {
     let size = |pieces: &[Bytes]| pieces.iter().map(Bytes::len).sum::<usize>();
     let headers: Vec<_> = envelopes.iter().map(|(message, pieces)| (message, size(pieces))).collect();
-    let mut frame = postcard::to_allocvec(&headers).expect("a vector takes any length");
+    let mut frame = postcard::to_vec(&headers).expect("a vector takes any length");
     frame.reserve(headers.iter().map(|(_, bytes)| bytes).sum());
     envelopes.iter().flat_map(|(_, pieces)| pieces).for_each(|piece| frame.extend_from_slice(piece));
     frame.into()

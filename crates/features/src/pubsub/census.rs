@@ -57,7 +57,7 @@ enum Message {
 
 impl Message {
     fn send(&self, cx: &mut Services<'_>, to: NodeId) {
-        let bytes = postcard::to_extend(self, vec![MARK]).expect("encoding into memory cannot fail");
+        let bytes = postcard::to_vec(&(MARK, self)).expect("encoding into memory cannot fail");
         cx.send(to, Traffic::Bulk, bytes.into());
     }
 }

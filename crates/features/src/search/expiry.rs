@@ -51,7 +51,7 @@ enum Message {
 
 impl Message {
     fn send(&self, cx: &mut Services<'_>, to: NodeId) {
-        let bytes = postcard::to_allocvec(&(MESSAGE_KIND, self)).expect("a vector takes any length");
+        let bytes = postcard::to_vec(&(MESSAGE_KIND, self)).expect("a vector takes any length");
         cx.send(to, Traffic::Control, bytes.into());
     }
 }

@@ -37,7 +37,7 @@ impl VacancyCheck {
         let first = prefixes[0].iter().enumerate();
         let common =
             first.take_while(|(at, byte)| prefixes.iter().all(|prefix| prefix.get(*at) == Some(*byte)));
-        let pattern = common.flat_map(|(_, byte)| [b'\\', *byte]).chain([b'*']).collect();
+        let pattern = common.flat_map(|(_, byte)| [b'\\', *byte]).chain(*b"*").collect();
         VacancyCheck { definition, prefixes, pattern, group: GroupId(0), cursor: FIRST_CURSOR }
     }
 

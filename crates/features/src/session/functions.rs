@@ -301,7 +301,7 @@ impl Functions {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("encoding into memory cannot fail")
+    postcard::to_vec(value).expect("encoding into memory cannot fail")
 }
 
 fn map(fields: Vec<(&'static str, Value)>) -> Value {

@@ -22,7 +22,7 @@ const INLINE_BYTES_MAX: usize = 1 << 20;
 type Frame = ([u64; 3], Vec<Message>);
 
 fn encode(frame: &Frame) -> Bytes {
-    postcard::to_allocvec(frame).expect("a vector takes any length").into()
+    postcard::to_vec(frame).expect("a vector takes any length").into()
 }
 
 fn decode(bytes: &[u8]) -> Option<Frame> {

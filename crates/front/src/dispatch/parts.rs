@@ -45,7 +45,7 @@ impl Part {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector takes any length")
+        postcard::to_vec(self).expect("a vector takes any length")
     }
 }
 

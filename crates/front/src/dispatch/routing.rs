@@ -24,7 +24,7 @@ use crate::commands::{
 };
 use crate::figures::report::Report;
 use crate::figures::{info, memory, status};
-use crate::host::messages::MessageKind;
+use crate::host::messages::{Malformed, MessageKind};
 use crate::host::{Host, description};
 use crate::monitoring::gather;
 use crate::profile::{self, Asker};
@@ -272,7 +272,7 @@ impl Front {
 
     /// Takes a message of a peer's front end.
     #[cold]
-    pub(super) fn receive(&mut self, from: NodeId, payload: &[u8]) -> postcard::Result<()> {
+    pub(super) fn receive(&mut self, from: NodeId, payload: &[u8]) -> Result<(), Malformed> {
         let (kind, body) = postcard::take_from_bytes(payload)?;
         let Front { host, monitoring, .. } = self;
         let now_ns = host.context.now_ns;

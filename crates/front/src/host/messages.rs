@@ -15,6 +15,9 @@ use super::Host;
 /// A longer observation takes the bulk connection, so that it delays no vote.
 const CONTROL_BYTES_MAX: usize = 32 << 10;
 
+/// Why a message cannot be decoded.
+pub(crate) type Malformed = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 /// Variants are encoded by position: only append.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum MessageKind {
@@ -44,7 +47,7 @@ pub(crate) enum MessageKind {
 
 impl MessageKind {
     fn encode(self, body: &impl Serialize) -> Bytes {
-        postcard::to_allocvec(&(self, body)).expect("a vector takes any length").into()
+        postcard::to_vec(&(self, body)).expect("a vector takes any length").into()
     }
 
     fn traffic(self, bytes: usize) -> Traffic {

@@ -19,7 +19,7 @@ use self::gather::Gathering;
 use self::history::History;
 use self::sampler::{Reading, Sampler};
 use crate::host::Host;
-use crate::host::messages::MessageKind;
+use crate::host::messages::{Malformed, MessageKind};
 use crate::platform::Platform;
 use crate::regions::{self, RoundTrip};
 use crate::users::viewer::Viewer;
@@ -132,7 +132,7 @@ impl Monitoring {
     }
 
     /// Takes a peer's answer to a poll, in any of its forms.
-    pub(crate) fn merge_history(&mut self, from: NodeId, body: &[u8], wall_ms: u64) -> postcard::Result<()> {
+    pub(crate) fn merge_history(&mut self, from: NodeId, body: &[u8], wall_ms: u64) -> Result<(), Malformed> {
         let ((sent_ms, history), rest) = postcard::take_from_bytes::<(u64, History)>(body)?;
         let (resources, rest) = take_list(rest)?;
         let (caches, rest) = take_list(rest)?;
@@ -191,6 +191,6 @@ impl Monitoring {
 }
 
 /// Decodes a list that the message may end without.
-fn take_list<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(Vec<T>, &[u8])> {
+fn take_list<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<(Vec<T>, &[u8]), Malformed> {
     if bytes.is_empty() { Ok((Vec::new(), bytes)) } else { postcard::take_from_bytes(bytes) }
 }

@@ -192,7 +192,7 @@ fn counts_decay_with_their_window_but_never_to_zero() {
 fn a_set_of_uses_holds_every_command_number_in_the_bytes_of_version_3() {
     let mut set = super::usage::UseSet::default();
     let last = table::MAX_IDS as u16 - 1;
-    assert_eq!(postcard::to_allocvec(&set).unwrap(), [0; 33]);
+    assert_eq!(postcard::to_vec(&set).unwrap(), [0; 33]);
     set.insert(last, 0);
     assert!(set.contains(last) && !set.contains(last - 1));
 }

@@ -429,8 +429,8 @@ fn send_reply(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service
 }
 
 fn decode_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
-    for number in bytes.chunks_exact(8) {
-        effects.push(u64::from_le_bytes(number.try_into().expect("the slice has eight bytes")));
+    for number in bytes.as_chunks::<8>().0 {
+        effects.push(u64::from_le_bytes(*number));
     }
 }
 

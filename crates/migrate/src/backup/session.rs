@@ -136,7 +136,7 @@ impl Session {
     pub fn info(&mut self) -> Result<Info, Error> {
         let Value::Array(pairs) = self.call(&[b"BACKUP", b"INFO"])? else { return Err(Error::Unexpected) };
         let field = |name: &[u8]| {
-            pairs.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name)).map(|pair| &pair[1])
+            pairs.as_chunks::<2>().0.iter().find(|pair| pair[0].as_bytes() == Some(name)).map(|pair| &pair[1])
         };
         match (field(b"nodes"), field(b"value_limit"), field(b"keyspaces")) {
             (Some(&Value::Integer(nodes @ 1..)), Some(&Value::Integer(limit @ 1..)), Some(list)) => {

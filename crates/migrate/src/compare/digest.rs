@@ -86,13 +86,13 @@ impl Digester {
             commands.push(&[b"TYPE", key]);
             commands.push(&[if self.has_absolute_deadlines { b"PEXPIRETIME" } else { b"PTTL" }, key]);
         }
-        let summary = |pair: &[Value]| Summary {
+        let summary = |pair: &[Value; 2]| Summary {
             kind: text(&pair[0]),
             deadline_ms: self.deadline(&pair[1]),
             ..Summary::default()
         };
         let mut summaries: Vec<Summary> =
-            link.require_all(database, &commands)?.chunks_exact(2).map(summary).collect();
+            link.require_all(database, &commands)?.as_chunks::<2>().0.iter().map(summary).collect();
         let mut requests: Vec<(usize, Next)> = Vec::new();
         for (index, summary) in summaries.iter().enumerate() {
             requests.extend(first_requests(&summary.kind).into_iter().map(|next| (index, next)));
@@ -285,7 +285,7 @@ fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
     let mut registers = Vec::with_capacity(REGISTERS);
     match header[0] {
         0 if body.len() == REGISTERS * 6 / 8 => {
-            for bytes in body.chunks_exact(3) {
+            for bytes in body.as_chunks::<3>().0 {
                 let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
                 registers.extend([0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 63));
             }

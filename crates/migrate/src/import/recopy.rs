@@ -169,12 +169,12 @@ fn request(source: &mut Link, keys: &[Key], commands: &mut Pipeline) -> io::Resu
 }
 
 fn dumps(keys: &[Key], replies: &[Value], start_ms: i64) -> Vec<Dump> {
-    let dump = |(key, pair): (&Key, &[Value])| {
+    let dump = |(key, pair): (&Key, &[Value; 2])| {
         let payload = pair.iter().find(|reply| matches!(reply, Value::Error(_))).unwrap_or(&pair[1]);
         let deadline_ms = integer(&pair[0]).filter(|at| *at >= 0).map(|at| at.saturating_add(start_ms));
         Dump { key: key.clone(), deadline_ms, payload: payload.clone() }
     };
-    keys.iter().zip(replies.chunks_exact(2)).map(dump).collect()
+    keys.iter().zip(replies.as_chunks::<2>().0).map(dump).collect()
 }
 
 /// The keys are of one database.

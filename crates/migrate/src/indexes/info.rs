@@ -42,7 +42,7 @@ fn is(value: &Value, name: &str) -> bool {
 
 /// Null if the flat array of names and values lacks this name.
 pub(super) fn entry<'a>(map: &'a Value, name: &str) -> &'a Value {
-    items(map).chunks_exact(2).find(|pair| is(&pair[0], name)).map_or(&Value::Null, |pair| &pair[1])
+    items(map).as_chunks::<2>().0.iter().find(|pair| is(&pair[0], name)).map_or(&Value::Null, |pair| &pair[1])
 }
 
 #[derive(Default)]

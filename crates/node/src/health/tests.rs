@@ -257,7 +257,7 @@ fn suspended_expiry_is_one_warning_and_otherwise_leaves_the_encoding_as_released
     assert!(matches!(health.conditions[..], [Condition { kind: Kind::ExpirySuspended, .. }]));
     for (tools, length) in [(Vec::new(), 9), (vec![ToolFault::ExpirySuspended], 11)] {
         let observation = Observation { tools, ..Observation::default() };
-        let bytes = postcard::to_allocvec(&observation).unwrap();
+        let bytes = postcard::to_vec(&observation).unwrap();
         assert_eq!((bytes.len(), postcard::from_bytes(&bytes).unwrap()), (length, observation));
     }
 }

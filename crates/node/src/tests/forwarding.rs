@@ -79,7 +79,7 @@ fn several_commands_are_redirected_in_order() {
     cluster.network(|packet| if is_forward(packet) { Fate::Waits } else { Fate::Arrives });
     let texts = ["APPEND a x", "GET a", "APPEND a y", "GET a"];
     let asked: Vec<Asked> = texts.iter().map(|text| cluster.ask(other, 1, text)).collect();
-    let held: Vec<Packet> = cluster.waiting.drain(..).collect();
+    let held: Vec<Packet> = std::mem::take(&mut cluster.waiting);
     cluster.network(
         move |packet| {
             if packet.from == leader || packet.to == leader { Fate::Lost } else { Fate::Arrives }
@@ -192,7 +192,7 @@ fn copy_reaches_next_life(loses_folder: bool) {
     let (leader, other) = cluster.pair();
     cluster.network(|packet| if is_forward(packet) { Fate::Waits } else { Fate::Arrives });
     let asked = ["GET n", "INCR n"].map(|text| cluster.ask(other, 1, text));
-    let sent: Vec<Packet> = cluster.waiting.drain(..).collect();
+    let sent: Vec<Packet> = std::mem::take(&mut cluster.waiting);
     cluster.network(|packet| if is_forward_reply(packet) { Fate::Lost } else { Fate::Arrives });
     sent.iter().for_each(|packet| cluster.deliver(packet.clone()));
     cluster.settle();

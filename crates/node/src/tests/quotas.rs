@@ -85,7 +85,7 @@ fn every_way_to_set_a_rate_needs_version_4() {
 fn a_rate_is_stored_after_the_fields_of_earlier_versions() {
     let bytes = |text: &str| {
         let policy: Policy = text.parse().expect("it is valid");
-        let bytes = postcard::to_allocvec(&policy).expect("a vector takes any length");
+        let bytes = postcard::to_vec(&policy).expect("a vector takes any length");
         assert_eq!(
             (postcard::from_bytes(&bytes), policy.to_string().parse()),
             (Ok(policy.clone()), Ok(policy))

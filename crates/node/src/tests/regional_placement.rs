@@ -266,14 +266,14 @@ fn an_edge_that_joins_never_votes() {
 
 #[test]
 fn released_formats_are_unchanged_without_regions() {
-    let stored = postcard::to_allocvec(&Location::new("z", "h")).expect("it encodes");
+    let stored = postcard::to_vec(&Location::new("z", "h")).expect("it encodes");
     assert_eq!(stored, b"\x01z\x01h");
-    let plain = postcard::to_allocvec(&Policy::default()).expect("it encodes");
+    let plain = postcard::to_vec(&Policy::default()).expect("it encodes");
     assert!(plain.ends_with(&[0, 0, 1]), "max_memory, eviction and the flags");
     let policy: Policy = "HOME us REGIONS us,eu READERS eu MAXSTALENESS 9".parse().expect("it is legal");
     assert_eq!(policy.to_string().parse().as_ref(), Ok(&policy));
     let all = (policy, location("ship"), Policy::default(), location("us"));
-    assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&all).expect("it encodes")), Ok(all));
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(&all).expect("it encodes")), Ok(all));
     let ranges: Policy = "PARTITIONING range SPLIT garden home".parse().expect("it is legal");
     assert_eq!(ranges.partitions, 3);
 }

@@ -52,7 +52,7 @@ pub struct Label {
 
 impl Label {
     fn join(self, meta: &[u8]) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(&self, vec![LABEL_TAG]).expect("a vector takes any length");
+        let mut bytes = postcard::to_vec(&(LABEL_TAG, self)).expect("a vector takes any length");
         bytes.extend_from_slice(meta);
         bytes
     }

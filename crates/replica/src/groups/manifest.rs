@@ -70,9 +70,9 @@ impl Manifest {
 
     pub(super) fn encode(&self) -> Bytes {
         let bytes = match self.purged.is_empty() {
-            _ if self.time_ms > 0 => postcard::to_allocvec(&(VERSION, self, &self.purged, self.time_ms)),
-            true => postcard::to_allocvec(&(VERSION, self)),
-            false => postcard::to_allocvec(&(VERSION, self, &self.purged)),
+            _ if self.time_ms > 0 => postcard::to_vec(&(VERSION, self, &self.purged, self.time_ms)),
+            true => postcard::to_vec(&(VERSION, self)),
+            false => postcard::to_vec(&(VERSION, self, &self.purged)),
         };
         bytes.expect("a vector takes any length").into()
     }

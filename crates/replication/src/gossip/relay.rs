@@ -108,17 +108,13 @@ impl<L: Replicated> Gossip<L> {
             self.relay.repairs.remove(&peer);
             return !missing.is_empty();
         };
+        let patience_ns =
+            |repair: &Repair| self.flight_ns(Some(peer)).saturating_mul(if repair.is_own { 1 } else { 2 });
         let earlier = self.relay.repairs.get(&peer);
         let is_own = match earlier.filter(|repair| !version.meets(&repair.missing)) {
             None => links.repairs_first(peer) || earlier.is_some_and(|repair| repair.is_own),
-            Some(repair) => {
-                let patience_ns =
-                    self.flight_ns(Some(peer)).saturating_mul(if repair.is_own { 1 } else { 2 });
-                if now_ns.saturating_sub(repair.since_ns) < patience_ns {
-                    return false;
-                }
-                true
-            }
+            Some(repair) if now_ns.saturating_sub(repair.since_ns) < patience_ns(repair) => return false,
+            Some(_) => true,
         };
         self.relay.repairs.insert(peer, Repair { missing: missing.clone(), since_ns: now_ns, is_own });
         assert!(self.relay.repairs.len() < self.view.members.len(), "only peers are repaired");

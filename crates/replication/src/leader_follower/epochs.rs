@@ -59,7 +59,7 @@ impl Epochs {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         self.assert_invariants();
-        postcard::to_allocvec(&self.starts).expect("a vector can grow")
+        postcard::to_vec(&self.starts).expect("a vector can grow")
     }
 
     /// Decodes the output of [`Epochs::encode`]. Empty input gives an empty table, and invalid input `None`.

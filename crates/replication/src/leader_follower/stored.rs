@@ -99,10 +99,11 @@ fn take_loss(stored: StoredLoss) -> Result<Loss, DecodeError> {
 }
 
 /// The floor and the learners.
-fn take_suffixes(bytes: &[u8]) -> postcard::Result<((u64, u64), Vec<NodeId>)> {
-    let (floor, rest) = if bytes.is_empty() { ((0, 0), bytes) } else { postcard::take_from_bytes(bytes)? };
-    let learners: Vec<u64> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
-    Ok((floor, learners.into_iter().map(NodeId).collect()))
+fn take_suffixes(bytes: &[u8]) -> Option<((u64, u64), Vec<NodeId>)> {
+    let (floor, rest) =
+        if bytes.is_empty() { ((0, 0), bytes) } else { postcard::take_from_bytes(bytes).ok()? };
+    let learners: Vec<u64> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).ok()? };
+    Some((floor, learners.into_iter().map(NodeId).collect()))
 }
 
 impl Wire for Succession {
@@ -121,22 +122,21 @@ impl Wire for Succession {
             losses: self.losses.iter().map(store_loss).collect(),
             losses_forgotten: self.losses_forgotten,
         };
-        let buffer = core::mem::take(out);
-        *out = postcard::to_extend(&stored, buffer).expect("a vector can grow");
+        postcard::to_extend(&stored, out).expect("a vector can grow");
         // Optional suffixes, so that records of groups that were never reconfigured keep their format.
         if self.floor != Position::default() || !self.learners.is_empty() {
-            *out = postcard::to_extend(&pair(self.floor), core::mem::take(out)).expect("a vector can grow");
+            postcard::to_extend(&pair(self.floor), out).expect("a vector can grow");
         }
         if !self.learners.is_empty() {
             let learners: Vec<u64> = self.learners.iter().map(|learner| learner.0).collect();
-            *out = postcard::to_extend(&learners, core::mem::take(out)).expect("a vector can grow");
+            postcard::to_extend(&learners, out).expect("a vector can grow");
         }
     }
 
     fn decode(bytes: Bytes) -> Result<Succession, DecodeError> {
-        let malformed = |_| DecodeError::new("a stored succession");
-        let (stored, suffix): (Stored, _) = postcard::take_from_bytes(&bytes).map_err(malformed)?;
-        let (floor, learners) = take_suffixes(suffix).map_err(malformed)?;
+        let malformed = || DecodeError::new("a stored succession");
+        let (stored, suffix): (Stored, _) = postcard::take_from_bytes(&bytes).map_err(|_| malformed())?;
+        let (floor, learners) = take_suffixes(suffix).ok_or_else(malformed)?;
         let members: Vec<NodeId> = stored.members.into_iter().map(NodeId).collect();
         let (acks, (epoch, leader)) = (stored.acks as usize, stored.first);
         let (history_max, losses_max) = (stored.limits.0 as usize, stored.limits.1 as usize);

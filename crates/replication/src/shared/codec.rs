@@ -23,7 +23,7 @@ pub(crate) const ENTRY: u8 = 0;
 
 /// Appends a message header to `out`.
 pub(crate) fn put_header(header: &impl Serialize, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(header, core::mem::take(out)).expect("a vector can grow");
+    postcard::to_extend(header, out).expect("a vector can grow");
 }
 
 /// Splits a message into its header and its payload. `expected` names the header in the error.

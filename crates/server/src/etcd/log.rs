@@ -151,7 +151,7 @@ impl Log {
             }
             content = Content::Parts { id, count: bytes.len().div_ceil(PART_BYTES) };
         }
-        Ok(postcard::to_allocvec(&Record { is_snapshot, content }).expect("a vector takes any length").into())
+        Ok(postcard::to_vec(&Record { is_snapshot, content }).expect("a vector takes any length").into())
     }
 
     pub(super) async fn append(

@@ -243,14 +243,14 @@ fn serve(
     core.front.access.exposure = Exposure::new(addresses, &core.front.access.users);
     let users = UserSource { last_known: core.io().users.subscribe(), node: console_sender };
     let obstacle = http::obstacle(&listeners, &core.setup.options);
-    let http = Some(listeners.http).filter(|_| serves_http).map(|listener| {
+    let http = serves_http.then_some(listeners.http).map(|listener| {
         http::spawn(listener, questions, console, users, obstacle, tls, http_shutdown.clone())
     });
     let http = http.transpose().map_err(system("start the admin HTTP server"))?;
     let engine = Engine::new(core, credentials);
     let result = runtime.block_on(async {
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
-        let peer = Some(listeners.peer).filter(|_| has_peers).map(TcpListener::from_std);
+        let peer = has_peers.then_some(listeners.peer).map(TcpListener::from_std);
         let peer = peer.transpose().map_err(system("watch the peer socket"))?;
         engine.core.borrow_mut().front.step_inbox();
         engine.start_event_loop(news);

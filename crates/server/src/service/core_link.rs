@@ -70,7 +70,7 @@ impl CoreLink {
 
     pub(crate) fn send(&mut self, message: &impl Serialize) {
         if self.stream.is_some() {
-            let bytes = postcard::to_allocvec(message).expect("a vector takes any message");
+            let bytes = postcard::to_vec(message).expect("a vector takes any message");
             self.unsent.extend_from_slice(&bytes.len().to_ne_bytes());
             self.unsent.extend_from_slice(&bytes);
         }

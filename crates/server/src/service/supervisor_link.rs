@@ -206,5 +206,5 @@ fn read_message<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
     stream.read_exact(&mut length)?;
     let mut message = vec![0; usize::from_ne_bytes(length)];
     stream.read_exact(&mut message)?;
-    postcard::from_bytes(&message).map_err(|error| io::Error::other(error.to_string()))
+    postcard::from_bytes(&message).map_err(|_| io::Error::other("the message is malformed"))
 }

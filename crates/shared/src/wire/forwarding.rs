@@ -240,7 +240,7 @@ mod tests {
 
     /// Checks both directions against a head that postcard encodes, as the releases do.
     fn check(frame: Frame, head: impl serde::Serialize, body: &[u8]) {
-        let expected = Bytes::from([&postcard::to_allocvec(&head).unwrap()[..], body].concat());
+        let expected = Bytes::from([&postcard::to_vec(&head).unwrap()[..], body].concat());
         for frame in [PeerFrame(frame), PeerFrame::decode(expected.clone()).unwrap()] {
             assert_eq!(frame.framed()[4..], expected, "{frame:?}");
         }

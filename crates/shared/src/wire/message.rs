@@ -207,7 +207,7 @@ pub(super) fn decode_members(bytes: &[u8]) -> Result<(PeerMessage, &[u8]), Decod
 }
 
 pub(super) fn encode_head<T: Serialize>(head: &T, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(head, core::mem::take(out)).expect("a vector takes any length");
+    postcard::to_extend(head, out).expect("a vector takes any length");
 }
 
 pub(super) fn take_head<T: for<'de> Deserialize<'de>>(bytes: &mut Bytes) -> Result<T, DecodeError> {

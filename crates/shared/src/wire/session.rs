@@ -169,7 +169,7 @@ impl Message {
     }
 
     pub fn encode(&self, command: Option<&Command>) -> Bytes {
-        let header = Bytes::from(postcard::to_allocvec(self).expect("encoding into memory cannot fail"));
+        let header = Bytes::from(postcard::to_vec(self).expect("encoding into memory cannot fail"));
         let Some(command) = command else { return header };
         let mut bytes = BytesMut::from(header);
         command.encode(&mut bytes);

@@ -105,7 +105,7 @@ mod tests {
             let mut bytes = Vec::new();
             writer.number(number);
             writer.append_to(&mut bytes);
-            assert_eq!(bytes, postcard::to_allocvec(&(7u8, number)).unwrap());
+            assert_eq!(bytes, postcard::to_vec(&(7u8, number)).unwrap());
             assert!((1..bytes.len()).all(|end| take(&mut &bytes[1..end]).is_none()));
             bytes.extend([0xff; 9]);
             let mut rest = &bytes[1..];

@@ -88,7 +88,7 @@ fn from_both_ends<T>(mut items: impl DoubleEndedIterator<Item = T>) -> Vec<T> {
 }
 
 fn encoded(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).unwrap()
+    postcard::to_vec(value).unwrap()
 }
 
 fn outward_forms(value: &(impl Debug + Hash + Serialize)) -> (String, u64, Vec<u8>) {

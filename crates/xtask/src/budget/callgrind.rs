@@ -16,8 +16,11 @@ const UNCOUNTED: &str = "keypact_server::runtime::counting::uncounted";
 /// So is Luau's garbage collector, which paces its cycles by the real clock.
 const COLLECTOR: &str = "luaC_step*";
 /// Where Rust code enters mimalloc, and where C and C++ code enters the C library's allocator.
-const ALLOCATORS: [&str; 8] = [
+const ALLOCATORS: [&str; 11] = [
     "mi_malloc",
+    "mi_wmalloc_small",
+    "mi_zalloc",
+    "mi_wzalloc_small",
     "mi_realloc",
     "mi_malloc_aligned",
     "mi_zalloc_aligned",

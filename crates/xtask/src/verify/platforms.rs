@@ -20,7 +20,7 @@ const ARM: Target = Target { triple: "aarch64-unknown-linux-gnu", rust: "1.94.0"
 const MACOS: Target = Target { triple: "aarch64-apple-darwin", rust: "1.96.0" };
 
 /// The workspace uses these, and they became stable in the version after that of [`ARM`].
-const ARM_FLAGS: &str = "-Zcrate-attr=feature(if_let_guard,cold_path) -Awarnings";
+const ARM_FLAGS: &str = "-Zcrate-attr=feature(if_let_guard,cold_path,atomic_try_update) -Awarnings";
 const ARM_COMPILER: &str = "aarch64-linux-gnu-g++";
 /// Zig compiles the dependencies' C and C++ for macOS without Apple's SDK.
 const ZIG_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
@@ -98,7 +98,7 @@ fn compile_for_macos(context: &Context) -> Result<String, Failure> {
     MACOS
         .with_toolchain(repository, "cargo-zigbuild")?
         .arguments(["check", "--quiet", "--locked", "--workspace", "--all-targets", "--target", MACOS.triple])
-        .arguments(["--exclude", "keypact-fuzz"])
+        .arguments(["--ignore-rust-version", "--exclude", "keypact-fuzz"])
         .run()?;
     Ok("compiled, but neither linked nor run".to_owned())
 }

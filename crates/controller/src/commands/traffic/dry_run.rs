@@ -60,9 +60,10 @@ fn text_field<'a>(plan: &'a Value, name: &str) -> Option<&'a str> {
 /// A range keyspace that has split has more partitions than split points, so its whole policy would not parse.
 fn decisive_policy(options: &str, default_eviction: Eviction) -> Option<Policy> {
     let words: Vec<&str> = options.split(' ').collect();
-    let decisive = words.chunks_exact(2).filter(|pair| DECISIVE.contains(&pair[0]));
+    let decisive = words.as_chunks::<2>().0.iter().filter(|pair| DECISIVE.contains(&pair[0]));
     let mut policy = Policy::parse(&decisive.flatten().collect::<Vec<_>>()).ok()?;
-    policy.partitions = words.chunks_exact(2).find(|pair| pair[0] == "PARTITIONS")?[1].parse().ok()?;
+    policy.partitions =
+        words.as_chunks::<2>().0.iter().find(|pair| pair[0] == "PARTITIONS")?[1].parse().ok()?;
     policy.eviction = policy.chosen_eviction().unwrap_or(default_eviction);
     Some(policy)
 }

@@ -108,7 +108,7 @@ fn assert_usable(group: &Membership) {
 /// Each of these has an empty or oversized voter set.
 #[test]
 fn configurations_without_a_valid_quorum_do_not_decode() {
-    let read = |rows: &[(u64, u64, u8)]| Membership::decode(&postcard::to_allocvec(&(1_u8, rows)).unwrap());
+    let read = |rows: &[(u64, u64, u8)]| Membership::decode(&postcard::to_vec(&(1_u8, rows)).unwrap());
     let (voter, learner, joining, leaving) = (0_u8, 1_u8, 2_u8, 3_u8);
     let many = |seat: u8| (2..=MEMBERS_MAX as u64 + 1).map(move |id| (id, 1, seat)).collect::<Vec<_>>();
     assert!(read(&[(1, 1, voter)]).is_ok() && read(&[(1, 1, joining), (2, 1, leaving)]).is_ok());
@@ -167,7 +167,7 @@ proptest! {
         let mut rows = rows;
         rows.sort_unstable();
         rows.dedup_by_key(|(id, ..)| *id);
-        if let Ok(group) = Membership::decode(&postcard::to_allocvec(&(1_u8, rows)).unwrap()) {
+        if let Ok(group) = Membership::decode(&postcard::to_vec(&(1_u8, rows)).unwrap()) {
             assert_usable(&group);
         }
     }

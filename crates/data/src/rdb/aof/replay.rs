@@ -162,7 +162,7 @@ impl Replay {
         if number >= MAX_DATABASES {
             return Err(invalid(format!("database {number} is out of range")));
         }
-        let base = Some(number).filter(|_| !self.has_flushed_all);
+        let base = (!self.has_flushed_all).then_some(number);
         Ok(self.databases.entry(number).or_insert_with(|| Database::new(base)))
     }
 

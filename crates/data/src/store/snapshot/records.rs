@@ -335,7 +335,7 @@ impl Records {
                 None => emit_record(&slot, offset, &mut |record| emit_part(record, shared())),
             };
             // A step that waits for runs is repeated.
-            let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
+            let repeated = (!Bug::WalkSkipsRun.is_planted()).then_some(offset);
             match self.walk.cold.attempt(slot.key(), slot.has_runs(), step).unwrap_or(repeated) {
                 Some(next) => {
                     self.walk.cold.set_paused(is_large(slot.value_bytes()));

@@ -167,7 +167,7 @@ proptest! {
             let names: Vec<_> = numbers.iter().copied().map(name).collect();
             let score = |index: usize| [-0.0, 0.0, f64::INFINITY, -1.5, index as f64][index % 5];
             let members: Vec<_> = names.iter().enumerate().map(|(index, name)| (&name[..], score(index))).collect();
-            let decide = |old: Option<f64>, given| Some(given).filter(|_| old != Some(given) && (operation > 0 || old < Some(given)));
+            let decide = |old: Option<f64>, given| (old != Some(given) && (operation > 0 || old < Some(given))).then_some(given);
             match operation {
                 0..3 => {
                     bulk.set_scores(&members, decide);

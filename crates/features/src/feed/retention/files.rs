@@ -51,7 +51,7 @@ pub(super) struct Files {
 }
 
 fn encode_label(keyspace: KeyspaceId, log: GroupId, header: &SegmentHeader) -> Bytes {
-    let mut label = postcard::to_allocvec(&(keyspace, log.0)).expect("a vector takes any length");
+    let mut label = postcard::to_vec(&(keyspace, log.0)).expect("a vector takes any length");
     header.encode(&mut label);
     label.into()
 }

@@ -36,7 +36,7 @@ pub(super) enum Frame {
 impl Frame {
     /// Every frame also names the revision of its sender's definitions.
     pub(super) fn encode(&self, cx: &Services<'_>) -> Vec<u8> {
-        postcard::to_extend(&(definitions::revision(cx.catalog()), self), vec![MARK])
+        postcard::to_vec(&(MARK, definitions::revision(cx.catalog()), self))
             .expect("encoding into memory cannot fail")
     }
 

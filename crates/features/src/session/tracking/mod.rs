@@ -276,7 +276,7 @@ impl Tracking {
             "multi" => client.tracks_transaction = is_tracked,
             _ if !is_tracked => {}
             "xread" if matches!(blocking::timeout_ms(command), Ok(Some(_))) => {
-                client.blocked_read = Some(command.clone()).filter(|_| !client.options.is_broadcast)
+                client.blocked_read = (!client.options.is_broadcast).then(|| command.clone())
             }
             "once" => {
                 if let Some(read) = once::inner(command).filter(is_read) {

@@ -102,13 +102,13 @@ impl protocol::Store for Applied {
     }
 
     fn apply(&mut self, _: &Bytes) -> Bytes {
-        postcard::to_allocvec(&self.0).unwrap_or_default().into()
+        postcard::to_vec(&self.0).unwrap_or_default().into()
     }
 }
 
 /// What the coordinator knows of a participant's work: that it writes, and which reservation has the rest.
 fn reference(id: Option<AttemptId>) -> Work {
-    let operations = id.and_then(|id| postcard::to_allocvec(&id).ok()).unwrap_or_default().into();
+    let operations = id.and_then(|id| postcard::to_vec(&id).ok()).unwrap_or_default().into();
     Work { locks: vec![Lock { key: Bytes::new(), mode: Mode::Exclusive }], operations }
 }
 

@@ -18,7 +18,7 @@ fn ledger(core: usize, start: u64) -> Ledger {
 }
 
 fn copy(entry: &Entry) -> Entry {
-    postcard::from_bytes(&postcard::to_allocvec(entry).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(entry).unwrap()).unwrap()
 }
 
 impl Service {

@@ -90,7 +90,7 @@ fn pairs(reply: &Value) -> Option<Vec<(Text, Text)>> {
         Value::Array(rows) if matches!(rows.first(), Some(Value::Array(_))) => {
             each(reply, |row| pairs(row)?.pop())
         }
-        _ => items(reply)?.chunks_exact(2).map(|pair| text(&pair[0]).zip(text(&pair[1]))).collect(),
+        _ => items(reply)?.as_chunks::<2>().0.iter().map(|pair| text(&pair[0]).zip(text(&pair[1]))).collect(),
     }
 }
 
@@ -105,10 +105,10 @@ fn content(kind: &str, replies: &mut impl Iterator<Item = Value>) -> Option<Cont
             copy.keys.into_values().next()?.0
         }
         "trietype0" => {
-            let entry = |row: &[Value]| {
+            let entry = |row: &[Value; 3]| {
                 Some((text(&row[0])?, (text(&row[1])?.parse()?, text(&row[2]).unwrap_or_default())))
             };
-            Content::Suggestions(items(&reply)?.chunks_exact(3).map(entry).collect::<Option<_>>()?)
+            Content::Suggestions(items(&reply)?.as_chunks::<3>().0.iter().map(entry).collect::<Option<_>>()?)
         }
         "list" => Content::List(each(&reply, text)?),
         "set" => Content::Set(each(&reply, text)?),

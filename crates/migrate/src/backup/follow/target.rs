@@ -225,7 +225,7 @@ impl Target {
         match finished {
             Ok((manifest, recorder)) => {
                 // That time precedes the first moment that can be restored, so this cannot serve as the last copy.
-                let copied = Some(began).filter(|_| !self.request.is_made());
+                let copied = (!self.request.is_made()).then_some(began);
                 let copies = Copies::new(recorder, &manifest, complete_ms, copied, self.copy_every);
                 Ok(Followed { number, manifest, tail, copies, began, is_resumed: false })
             }

@@ -69,7 +69,7 @@ fn read_lists(target: &mut Link, demands: &BTreeMap<Key, Demand>) -> io::Result<
             }
         }
         target.select(part[0].0.0)?;
-        for ((key, _), replies) in part.iter().zip(target.exchange(&commands)?.chunks_exact(3)) {
+        for ((key, _), replies) in part.iter().zip(target.exchange(&commands)?.as_chunks::<3>().0) {
             lists.0.insert((*key).clone(), List::of(&replies[0], &replies[1], &replies[2]));
         }
     }

@@ -208,7 +208,7 @@ fn refused() -> Reply {
 #[test]
 fn an_invalid_epoch_table_is_rejected() {
     let table = |starts: &[(u64, u64)]| {
-        Epochs::decode(&postcard::to_allocvec(&starts.to_vec()).expect("a vector can grow")).is_some()
+        Epochs::decode(&postcard::to_vec(&starts.to_vec()).expect("a vector can grow")).is_some()
     };
     assert!(table(&[(1, 1), (4, 9)]) && Epochs::decode(b"").is_some());
     assert!(!table(&[(4, 1), (4, 9)]) && !table(&[(1, 9), (4, 9)]) && !table(&[(4, 1), (1, 9)]));

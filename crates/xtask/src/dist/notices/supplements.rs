@@ -28,6 +28,10 @@ const JIEBA_RS: Supplement = Mit {
 /// The dictionary and the model come from the original Jieba.
 const JIEBA: Supplement =
     Mit { project: "github.com/fxsjy/jieba", copyright: "Copyright (c) 2013 Sun Junyi" };
+const MIMALLOC: Supplement = Mit {
+    project: "github.com/microsoft/mimalloc",
+    copyright: "Copyright (c) 2018-2025 Microsoft Corporation, Daan Leijen",
+};
 
 /// Each has the name of its crate.
 pub(super) const SUPPLEMENTS: &[(&str, Supplement)] = &[
@@ -39,6 +43,8 @@ pub(super) const SUPPLEMENTS: &[(&str, Supplement)] = &[
     ("jieba-macros", JIEBA),
     ("jieba-rs", JIEBA_RS),
     ("jieba-rs", JIEBA),
+    ("libmimalloc-sys", MIMALLOC),
+    ("mimalloc", MIMALLOC),
     (
         "mlua-sys",
         Mit {
