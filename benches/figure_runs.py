@@ -139,9 +139,18 @@ RUNS = {
     "cores": Run("{keypact} bench --json --cores 1,4 --hosts 3 --work get,set,pipelined-get,pipelined-set", ""),
     "memory": Run("compare.py memory {keypact} {valkey-server} --json --rounds 1"),
     "disk": Run(f"disk.py {BESIDE_KVROCKS} --memory-mib 256 --seconds 2", "root rustc redis-benchmark"),
+    "disk-steady": Run(
+        f"disk.py {BESIDE_KVROCKS} --memory-mib 256 --works steady --rounds 2", "root rustc redis-benchmark"
+    ),
+    "disk-large": Run(
+        "disk.py --keypact {keypact} --json --memory-mib 256 --works large", "root rustc redis-benchmark"
+    ),
     "backlogs": Run(
-        f"backlogs.py {BESIDE_KVROCKS} --works list stream zadd --rounds 1"
-        " --memory-mib 128 --backlog-mib 1024 --collections-mib 512 --seconds 5",
+        f"backlogs.py {BESIDE_KVROCKS} --works list stream --rounds 1 --memory-mib 128 --backlog-mib 1024",
+        "root redis-benchmark",
+    ),
+    "sorted-sets": Run(
+        f"backlogs.py {BESIDE_KVROCKS} --works zadd --memory-mib 128 --collections-mib 512 --seconds 8",
         "root redis-benchmark",
     ),
     "documents": Run(

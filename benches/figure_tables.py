@@ -264,16 +264,31 @@ def disk_rates(results: Results) -> Rows:
         ("disk", "get", "`GET` of any key"),
         ("disk", "skewed", "`GET`, nine in ten of a twentieth of the keys"),
         ("disk", "set", "`SET`"),
+        ("disk-steady", "overwrites", "Steady overwrites, in batches"),
         ("backlogs", "fill a list", "Items added to a list"),
         ("backlogs", "drain a list", "Items taken from it"),
         ("backlogs", "fill a stream", "Items added to a stream"),
         ("backlogs", "drain a stream", "Items read, acknowledged and trimmed"),
-        ("backlogs", "ZADD in turn", "`ZADD` to cold sorted sets of 3 MB"),
+        ("sorted-sets", "ZADD in turn", "`ZADD` to cold sorted sets of 3 MB"),
     ):
         ours, theirs = (results.values(run, f"{work}, {side}, a second") for side in ("Keypact", "Kvrocks"))
         ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
         rows.append([name, figure(median(ours)), figure(median(theirs)), ratio(ratios)])
     return rows
+
+
+def disk_costs(results: Results) -> Rows:
+    rows = [["With 2 GiB of strings", "Keypact", "Kvrocks"]]
+    for work, name in (
+        ("data directory after the fill, {}, MiB", "Data directory after the fill, MiB"),
+        ("data directory under overwrites, {}, MiB", "The same under steady overwrites, MiB"),
+        ("bytes written for each byte stored, {}", "Bytes written for each byte stored"),
+        ("restart after a kill with 2048 MiB, {}, s", "Restart after a kill, s"),
+    ):
+        medians = (results.median("disk-steady", work.format(side)) for side in ("Keypact", "Kvrocks"))
+        rows.append([name, *map(figure, medians)])
+    large_seconds = results.median("disk-large", "restart after a kill with 20480 MiB, Keypact, s")
+    return [*rows, ["The same with 20 GiB in as many keys, s", figure(large_seconds), "Not measured"]]
 
 
 def disk_sizes(results: Results) -> Rows:
@@ -366,7 +381,8 @@ TABLES = {
     "memory": Table(memory, ["memory"]),
     "idle": Table(idle, ["idle"]),
     "cores": Table(cores, ["script-cores", "cores"]),
-    "disk-rates": Table(disk_rates, ["disk", "backlogs"]),
+    "disk-rates": Table(disk_rates, ["disk", "disk-steady", "backlogs", "sorted-sets"]),
+    "disk-costs": Table(disk_costs, ["disk-steady", "disk-large"]),
     "disk-sizes": Table(disk_sizes, ["disk"]),
     "overload": Table(overload, ["overload"]),
     "operations": Table(operations, ["import", "change", "move", "restart", "backup"]),
