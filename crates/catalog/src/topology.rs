@@ -176,6 +176,7 @@ impl Topology {
         self.keyspaces.get(&id)
     }
 
+    #[inline]
     pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = &GroupDescriptor> {
         self.groups.values()
     }

@@ -413,6 +413,14 @@ impl Command {
         place.get_or_insert_with(Command::blank).overwrite(bytes).inspect_err(|_| *place = None)
     }
 
+    /// The stream that an encoded command's trailer names, if it has one. O(1).
+    #[inline(always)]
+    pub(crate) fn encoded_stream(encoded: &[u8]) -> Option<u64> {
+        let number = u16::from_le_bytes(*encoded.first_chunk()?);
+        let trailer = encoded.last_chunk::<{ Sequence::BYTES }>().filter(|_| number & TRAILER_BIT != 0)?;
+        Some(Sequence::decode(trailer)?.stream)
+    }
+
     /// A command for [`Command::overwrite`].
     #[inline(always)]
     fn blank() -> Command {

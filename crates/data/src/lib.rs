@@ -43,6 +43,7 @@ mod key_log;
 mod limits;
 pub mod once;
 mod partition;
+mod prefetch;
 mod quarantine;
 #[doc(hidden)]
 pub mod rdb;
@@ -98,6 +99,11 @@ pub mod internal {
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
     pub use crate::script::source::Selects;
+
+    /// Hints to the processor's cache.
+    pub mod prefetch {
+        pub use crate::prefetch::{front, pop_front, value};
+    }
     pub use crate::sort::CompactSort;
     pub use crate::store::eviction::Cohort;
     pub use crate::summary::{RequestSummary, escaped};

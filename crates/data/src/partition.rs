@@ -99,6 +99,13 @@ impl Partition {
         Store::prefetch(keys.map(|(partition, key)| (&partition.store, key)));
     }
 
+    /// [`Partition::look_ahead`] for the kept replies that these encoded commands will replace.
+    #[doc(hidden)]
+    #[inline]
+    pub fn look_ahead_at_streams<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
+        self.store.sequences.prefetch(commands.filter_map(Command::encoded_stream));
+    }
+
     /// Takes note of an entry without a command: a no-op, or a tick that moves time on.
     ///
     /// # Panics

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_catalog::CATALOG;
-use keypact_data::internal::ReadReply;
+use keypact_data::internal::{ReadReply, prefetch};
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::{Admission, Candidate, Freshness, Groups, Replica, StreamHead, Turn, restore_refuses};
@@ -27,6 +27,7 @@ use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resoluti
 use keypact_shared::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
 use keypact_support::table::Table;
 use keypact_support::units::MS;
+use smallvec::SmallVec;
 
 use crate::router::discard_ending;
 use crate::stream::RETENTION_MARGIN_MS;
@@ -318,12 +319,18 @@ impl Inbound {
             session: forward.session,
             group,
         };
-        let ids: smallvec::SmallVec<[&u64; 16]> =
-            commands.filter_map(|command| self.ids.get(&key(command))).collect();
-        let streams = ids.into_iter().filter_map(|id| self.streams.get(id));
-        core::hint::black_box(
-            streams.fold(0, |sum, stream| sum ^ stream.used_ns ^ stream.in_flight.len() as u64),
-        );
+        let ids: SmallVec<[&u64; 16]> = commands.filter_map(|command| self.ids.get(&key(command))).collect();
+        self.prefetch_streams(ids.into_iter().copied());
+    }
+
+    /// The same for the streams with these ids.
+    #[inline]
+    pub(crate) fn prefetch_streams(&self, ids: impl Iterator<Item = u64>) {
+        let found = ids.filter_map(|id| self.streams.get(&id));
+        let streams: SmallVec<[&Stream; 16]> = found.inspect(|stream| prefetch::value(*stream)).collect();
+        for stream in streams {
+            prefetch::front(&stream.in_flight);
+        }
     }
 
     /// Starts a plain command as part of a [burst](keypact_shared::env::burst), if it is the next of its stream and has nothing to wait for. After

@@ -535,6 +535,7 @@ impl Catalog {
 
     /// All data groups, by id. None at version 1, where group 2 is implied.
     #[doc(hidden)]
+    #[inline]
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &GroupDescriptor> {
         self.topology.groups()
     }

@@ -84,15 +84,39 @@ fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if head != b"*2\r\n$3\r\n" || (g | 0x20, e | 0x20, t | 0x20) != (b'g', b'e', b't') {
         return None;
     }
+    split_string(rest)
+}
+
+/// Splits a complete command off the start of `bytes`. Returns its first argument and the rest. Only a short one is recognized.
+#[inline(always)]
+fn split_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (count, rest) = split_length(bytes.strip_prefix(b"*")?)?;
+    let (_name, rest) = split_string(rest.get(1..)?)?;
+    let (key, mut rest) = split_string(rest.get(1..)?)?;
+    for _ in 0..count.checked_sub(2)? {
+        (_, rest) = split_string(rest.get(1..)?)?;
+    }
+    Some((key, rest))
+}
+
+/// Splits a bulk string off `bytes`, which follow its `$`.
+#[inline(always)]
+fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = split_length(bytes)?;
+    let (string, rest) = rest.split_at_checked(length)?;
+    Some((string, rest.get(2..)?))
+}
+
+/// Splits a line with a number of up to three digits off the start of `bytes`.
+#[inline(always)]
+fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let digit = |byte: &u8| usize::from(byte & 0xf);
-    let (length, rest) = match rest {
-        [a, b'\r', _, rest @ ..] => (digit(a), rest),
-        [a, b, b'\r', _, rest @ ..] => (10 * digit(a) + digit(b), rest),
-        [a, b, c, b'\r', _, rest @ ..] => (100 * digit(a) + 10 * digit(b) + digit(c), rest),
-        _ => return None,
-    };
-    let (key, rest) = rest.split_at_checked(length)?;
-    Some((key, rest.get(2..)?))
+    match bytes {
+        [a, b'\r', _, rest @ ..] => Some((digit(a), rest)),
+        [a, b, b'\r', _, rest @ ..] => Some((10 * digit(a) + digit(b), rest)),
+        [a, b, c, b'\r', _, rest @ ..] => Some((100 * digit(a) + 10 * digit(b) + digit(c), rest)),
+        _ => None,
+    }
 }
 
 /// `start` is an incomplete command, of at least [`OFFLOAD_ARGUMENTS_BYTES`].
@@ -415,6 +439,21 @@ impl Input {
         count
     }
 
+    /// The same for any commands. It takes the first argument for the key, which is true of all that take the short path.
+    #[inline]
+    pub(crate) fn upcoming_keys<'a>(&'a self, keys: &mut [&'a [u8]]) -> usize {
+        let mut count = 0;
+        let mut unparsed = &self.buffer[..];
+        while count < keys.len()
+            && let Some((key, rest)) = split_command(unparsed)
+        {
+            keys[count] = key;
+            unparsed = rest;
+            count += 1;
+        }
+        count
+    }
+
     /// The name of the next command, if that has arrived. Only a hint, too.
     #[inline]
     pub(super) fn upcoming_name(&self) -> Option<&[u8]> {
@@ -464,6 +503,25 @@ mod tests {
             let mut keys = [&[][..]; 4];
             let count = input.upcoming_gets(&mut keys);
             assert_eq!(keys[..count], [&b"a"[..], b"line\r\nbreak"][..complete], "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn upcoming_keys_end_at_a_command_without_one_or_an_incomplete_command() {
+        let commands: [&[&[u8]]; 4] =
+            [&[b"SET", b"a", b"*2\r\n"], &[b"INCR", b"b"], &[b"PING"], &[b"GET", b"c"]];
+        let mut stream = BytesMut::new();
+        let mut ends = Vec::new();
+        for command in commands {
+            keypact_resp::encode_command(command, &mut stream);
+            ends.push(stream.len());
+        }
+        for length in 0..=stream.len() {
+            let input = Input { buffer: stream[..length].into(), ..Input::new(Limits::default()) };
+            let complete = ends[..2].iter().filter(|end| **end <= length).count();
+            let mut keys = [&[][..]; 4];
+            let count = input.upcoming_keys(&mut keys);
+            assert_eq!(keys[..count], [b"a", b"b"][..complete], "{length} bytes");
         }
     }
 

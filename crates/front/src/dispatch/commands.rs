@@ -56,10 +56,14 @@ impl Budget {
     }
 }
 
-/// Lets the cache misses of a pipeline's reads overlap. Writes are prefetched when they are applied.
+/// Lets the cache misses of a pipeline overlap. The keys of writes are prefetched when they are applied.
 #[inline(never)]
 fn prefetch(node: &Node, connection: &Connection) {
     let mut keys = [&[][..]; PREFETCH_KEYS];
+    if node.has_many_groups() {
+        let count = connection.input.upcoming_keys(&mut keys);
+        node.prefetch_streams(connection.id, connection.profile.database, &keys[..count]);
+    }
     let count = connection.input.upcoming_gets(&mut keys);
     if count > 1 {
         node.prefetch(connection.profile.database, &keys[..count]);

@@ -10,6 +10,7 @@ use keypact_replica::Replica;
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::status::{Counters, GoneStatus, NodeStatus, Role, Status};
+use keypact_shared::ids::SessionId;
 use keypact_shared::resources::memory::MemoryReport;
 use keypact_support::sorted::CompactSort;
 
@@ -96,6 +97,21 @@ impl Node {
     #[must_use]
     pub fn raft(&self, group: GroupId) -> Option<&Raft> {
         self.plane.groups.get(group)?.core.raft()
+    }
+
+    /// Whether the cluster has so many groups that [`Node::prefetch_streams`] saves time.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn has_many_groups(&self) -> bool {
+        self.shared.has_many_groups()
+    }
+
+    /// Loads what the router needs for a connection's commands with these keys into the processor's cache. This is only a hint.
+    #[doc(hidden)]
+    pub fn prefetch_streams(&self, session: SessionId, database: u8, keys: &[&[u8]]) {
+        let groups = keys.iter().filter_map(|key| self.catalog().resolve(database, key));
+        self.plane.router.connections().prefetch(groups.map(|group| (session, group)));
     }
 
     /// Loads the entries of keys that are about to be read into the processor's cache, if this node leads their partition. This is only a hint.

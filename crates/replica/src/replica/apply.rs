@@ -87,6 +87,9 @@ impl Replica {
                 Holding::Here(partition) => {
                     if count % LOOK_AHEAD == 0 && self.core.output.deliveries.len() > 1 {
                         let next = self.core.output.deliveries.iter().take(LOOK_AHEAD);
+                        if env.shared.has_many_groups() {
+                            partition.look_ahead_at_streams(next.clone().map(|next| &next.command[..]));
+                        }
                         partition.look_ahead(next.filter_map(|next| Command::first_key(&next.command)));
                     }
                     let jobs = &mut env.shared.jobs;

@@ -109,12 +109,22 @@ pub(crate) struct Streams {
 impl Streams {
     #[inline(always)]
     pub(crate) fn of(&mut self, group: GroupId) -> &mut Stream {
-        // A keyspace's groups have consecutive ids, and a busy connection uses all of them.
-        let guess = self.groups.first().map_or(0, |first| group.0.wrapping_sub(first.0) as usize);
-        if self.groups.get(guess) == Some(&group) {
-            return &mut self.streams[guess];
+        match self.guess(group) {
+            Some(at) => &mut self.streams[at],
+            None => self.find_or_add(group),
         }
-        self.find_or_add(group)
+    }
+
+    #[inline(always)]
+    fn get(&self, group: GroupId) -> Option<&Stream> {
+        self.streams.get(self.guess(group).or_else(|| self.groups.binary_search(&group).ok())?)
+    }
+
+    /// A keyspace's groups have consecutive ids, and a busy connection uses all of them.
+    #[inline(always)]
+    fn guess(&self, group: GroupId) -> Option<usize> {
+        let at = self.groups.first().map_or(0, |first| group.0.wrapping_sub(first.0) as usize);
+        (self.groups.get(at) == Some(&group)).then_some(at)
     }
 
     #[inline(never)]

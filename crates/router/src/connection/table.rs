@@ -1,12 +1,15 @@
 //! The router's connections, and what the layers above may ask about their commands.
 
 use keypact_catalog::{Attachment, Catalog, Swap};
+use keypact_data::internal::prefetch;
 use keypact_protocol::GroupId;
 use keypact_shared::ids::SessionId;
 use keypact_support::table::Table;
+use smallvec::SmallVec;
 
 use super::Connection;
 use super::milestones::Milestone;
+use crate::stream::Stream;
 
 /// A connection is added with the first command that is routed for it, so one that is missing has nothing in flight.
 #[derive(Default)]
@@ -25,6 +28,16 @@ impl Connections {
     #[inline(always)]
     pub(crate) fn get_mut(&mut self, session: &SessionId) -> Option<&mut Connection> {
         self.by_session.get_mut(session)
+    }
+
+    /// Requests these streams and their commands for the processor's cache, so that the misses overlap.
+    #[inline]
+    pub fn prefetch(&self, streams: impl Iterator<Item = (SessionId, GroupId)>) {
+        let found = streams.filter_map(|(session, group)| self.get(&session)?.streams.get(group));
+        let streams: SmallVec<[&Stream; 16]> = found.inspect(|stream| prefetch::value(*stream)).collect();
+        for stream in streams {
+            stream.prefetch_command();
+        }
     }
 
     /// The epoch of a follower's connection.

@@ -84,6 +84,9 @@ impl DataPlane {
 
     #[inline(never)]
     fn drain(&mut self, env: &mut Env<'_>) {
+        if env.shared.completions.len() > 1 && env.shared.has_many_groups() {
+            self.prefetch_for_completions(env.shared);
+        }
         let DataPlane { groups, router, inbound, .. } = self;
         env.shared.burst.end();
         loop {
@@ -106,6 +109,20 @@ impl DataPlane {
                 None => return,
             }
         }
+    }
+
+    /// Requests the streams of the first completions for the processor's cache. One group's commit rarely brings more.
+    #[inline(never)]
+    fn prefetch_for_completions(&self, shared: &Shared) {
+        let first = shared.completions.iter().take(LOOK_AHEAD);
+        self.router.connections().prefetch(first.clone().filter_map(|next| match next.ticket.origin {
+            Origin::Local(session) => Some((session, next.group)),
+            Origin::Remote(_) => None,
+        }));
+        self.inbound.prefetch_streams(first.filter_map(|next| match next.ticket.origin {
+            Origin::Local(_) => None,
+            Origin::Remote(id) => Some(id),
+        }));
     }
 
     /// Gives input to a replica. Input for a group that is not hosted here is dropped: the sender's catalog differs from this node's.
@@ -184,7 +201,13 @@ impl DataPlane {
                 Frame::Forward { group, forward, .. } => Some((*group, forward)),
                 _ => None,
             });
-            self.inbound.prefetch(from, commands.clone());
+            if env.shared.has_many_groups() {
+                self.inbound.prefetch(from, commands.clone());
+                self.router.connections().prefetch(chunk.iter().filter_map(|frame| match &frame.0 {
+                    Frame::Reply { group, reply, .. } => Some((SessionId(reply.session), *group)),
+                    _ => None,
+                }));
+            }
             // The keys of writes are prefetched when they are applied.
             let reads = commands.filter(|(_, forward)| !forward.command.spec().is_write());
             self.groups

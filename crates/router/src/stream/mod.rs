@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
+use keypact_data::internal::prefetch;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::{Admission, Candidate, Freshness, Replica, StreamHead, Turn, restore_refuses};
 use keypact_resp::Value;
@@ -167,6 +168,14 @@ impl Stream {
 
     pub(crate) fn len(&self) -> usize {
         self.waiting.len() + self.local.len() + self.sent.len()
+    }
+
+    /// Requests the place of its oldest command in flight, or else of its next one, for the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch_command(&self) {
+        prefetch::front(&self.sent);
+        prefetch::front(&self.local);
+        prefetch::front(&self.kept);
     }
 
     pub(crate) fn waiting_since_ns(&self) -> Option<u64> {

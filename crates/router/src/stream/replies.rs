@@ -1,5 +1,6 @@
 //! How a stream's commands end: with a reply, with a refusal that sends them elsewhere, or with an unknown outcome.
 
+use keypact_data::internal::prefetch;
 use keypact_data::entry;
 use keypact_protocol::NodeId;
 use keypact_shared::env::completion::Ending;
@@ -29,9 +30,9 @@ impl Stream {
             (Ending::Reply(value, token), Some(&header))
                 if header.order == order && self.waiting.is_empty() && self.last_local.is_none() =>
             {
-                self.local.pop_front();
+                prefetch::pop_front(&mut self.local);
                 if self.kept.front().is_some_and(|kept| kept.header.order == order) {
-                    self.kept.pop_front();
+                    prefetch::pop_front(&mut self.kept);
                 }
                 self.answer(&header, value, token, queue, scope.env)
             }
@@ -145,7 +146,7 @@ impl Stream {
             (Some(header), ForwardReply { resolution: Resolution::Value(value), .. })
                 if !entry::is_wrong_partition(&value) =>
             {
-                self.sent.pop_front();
+                prefetch::pop_front(&mut self.sent);
                 self.answer(&header, value, token, queue, scope.env)
             }
             (_, reply) => self.on_any_reply(from, reply, token, queue, scope),

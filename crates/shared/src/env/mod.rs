@@ -154,6 +154,13 @@ impl Shared {
         (data_bytes + self.memory.counted_token_bytes(&self.options)).max(EMPTY_NODE_BYTES)
     }
 
+    /// Whether the state that a connection has for each group is unlikely to be in the processor's cache, and so is worth prefetching.
+    #[inline]
+    pub fn has_many_groups(&self) -> bool {
+        const GROUPS_MIN: usize = 12;
+        self.catalog.groups().len() >= GROUPS_MIN
+    }
+
     /// The size of all replicas' data, in memory or on disk.
     pub fn stored_bytes(&self) -> u64 {
         self.used_memory + self.spills.cold_bytes

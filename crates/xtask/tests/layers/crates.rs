@@ -12,7 +12,7 @@ const DATA: Crate = Crate {
     layers: &[
         Layer::new(
             "base",
-            "account arguments case containers containment disk events extended float glob integer interruption key_log limits scanner sort",
+            "account arguments case containers containment disk events extended float glob integer interruption key_log limits prefetch scanner sort",
         ),
         // A command points to its row, the row to its handlers, and a handler takes commands and the store.
         Layer::new("state machine", "command commands convergent entry store table values").with_cycles_of(7),

@@ -6,6 +6,8 @@
 
 use bytes::Buf;
 
+use crate::prefetch;
+
 const HEADER_BYTES: usize = 12;
 /// A queue keeps this much memory however short it is.
 const IDLE_BYTES: usize = 1024;
@@ -43,6 +45,14 @@ impl Replies {
         core::iter::from_fn(move || {
             first_of(rest).inspect(|(_, reply)| rest.advance(HEADER_BYTES + reply.len()))
         })
+    }
+
+    /// Requests the lines that the next write of the stream uses: the start, if all replies were answered, and otherwise the end.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let bytes = self.bytes.as_ptr_range();
+        prefetch::at(bytes.start);
+        prefetch::at(bytes.end);
     }
 
     /// O(replies before it).

@@ -6,10 +6,11 @@
 use bytes::Bytes;
 use hashbrown::HashTable;
 use keypact_resp::{Value, binary};
+use smallvec::SmallVec;
 
 use super::replies::Replies;
 use super::{OVERTAKEN, READ_LOST, REPLY_LOST, Sequence};
-use crate::Command;
+use crate::{Command, prefetch};
 use crate::commands::internal::LOOK_UP;
 use crate::containers::{Item, packed, u64_at};
 
@@ -139,6 +140,16 @@ impl Table {
             if first > stream.last_position { stream.writes.clear() } else { stream.writes.trim(first) };
         self.sizes.read_bytes -= stream.reads.trim(first);
         Entry { stream, sizes: &mut self.sizes }
+    }
+
+    /// Requests these streams and their replies for the processor's cache. A stream with a similar hash may take the place of one.
+    #[inline]
+    pub(crate) fn prefetch(&self, ids: impl Iterator<Item = u64>) {
+        let candidates = ids.filter_map(|id| self.streams.iter_hash(hash(id)).next());
+        let streams: SmallVec<[&Stream; 16]> = candidates.inspect(|stream| prefetch::value(*stream)).collect();
+        for stream in streams {
+            stream.writes.prefetch();
+        }
     }
 
     fn find(&self, sequence: &Sequence) -> Option<&Stream> {
