@@ -14,6 +14,7 @@ import os
 import re
 import shutil
 import socket
+import ssl
 import struct
 import subprocess
 import sys
@@ -24,7 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import command_cases
 from command_cases import EXEMPT, Case, Words
@@ -40,16 +41,18 @@ class Failure(Exception):
 
 
 class Client:
-    """A RESP2 connection. Strings are Latin-1, so that they can hold any bytes."""
+    """A RESP2 connection. Strings are Latin-1, so that they can hold any bytes. With an `authority`, it uses TLS."""
 
-    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+    def __init__(self, port: int, host: str = "127.0.0.1", authority: Path | None = None) -> None:
         self.socket = socket.create_connection((host, port), timeout=120)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if authority:
+            self.socket = ssl.create_default_context(cafile=authority).wrap_socket(self.socket, server_hostname=host)
         self.replies = self.socket.makefile("rb")
         self.sent = 0
         self.pipeline = PIPELINE
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -91,6 +94,12 @@ def command_flags(client: Client) -> dict[str, list[str]]:
     return {row[0]: row[2] for command in client.call("COMMAND") for row in command[9] or [command]}
 
 
+def command_families(client: Client) -> dict[str, str]:
+    """The family of each command that `command_flags` names."""
+    groups = {name: pairs(doc)["group"] for name, doc in pairs(client.call("COMMAND", "DOCS")).items()}
+    return {name: groups[name.split("|")[0]] for name in command_flags(client)}
+
+
 def command_of(case: Case, commands: Iterable[str]) -> str | None:
     first, second, *_ = [*case.template.lower().split(), ""]
     return next((name for name in commands if name in (first, f"{first}|{second}")), None)
@@ -98,8 +107,7 @@ def command_of(case: Case, commands: Iterable[str]) -> str | None:
 
 def check_coverage(client: Client) -> None:
     """Fails unless each data command in the server's table has a workload or an exemption."""
-    families = {name: pairs(doc)["group"] for name, doc in pairs(client.call("COMMAND", "DOCS")).items()}
-    data = {name for name in command_flags(client) if families[name.split("|")[0]] in FAMILIES}
+    data = {name for name, family in command_families(client).items() if family in FAMILIES}
     covered = {command_of(case, data) for case in command_cases.cases()}
     if missing := sorted(name for name in data - covered - set(EXEMPT) if not name.endswith("|help")):
         raise Failure(f"benches/command_cases.py has no workload for {', '.join(missing)}")

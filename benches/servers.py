@@ -11,9 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from cpu import tree_cpu_us
+from cpu import per_request, tree_cpu_us
+from results import Sample
 
 KEYS = 100_000
 CLIENTS = 50
@@ -27,9 +29,16 @@ class Server:
     pid: int
     others: Sequence["Server"] = ()
     has_replication_offsets: bool = False
+    # The certificate of the authority, if the port uses TLS.
+    authority: Path | None = None
+
+    def client_flags(self) -> list[str]:
+        """How redis-cli and redis-benchmark reach the node."""
+        tls = ["--tls", "--cacert", str(self.authority)] if self.authority else []
+        return ["-p", str(self.port), *tls]
 
     def call(self, *words: str) -> str:
-        return subprocess.run(["redis-cli", "-p", str(self.port), *words], capture_output=True, text=True).stdout
+        return subprocess.run(["redis-cli", *self.client_flags(), *words], capture_output=True, text=True).stdout
 
     def info(self, section: str) -> dict[str, str]:
         return dict(line.split(":", 1) for line in self.call("INFO", section).splitlines() if ":" in line)
@@ -38,7 +47,7 @@ class Server:
         self, words: Sequence[str], options: str, timeout: float = 300, program: str = "redis-benchmark"
     ) -> dict[str, str]:
         """The columns of redis-benchmark's result. It fails on the first error reply."""
-        command = [program, "--csv", "-p", str(self.port), *options.split(), *words]
+        command = [program, "--csv", *self.client_flags(), *options.split(), *words]
         names, values, *_ = csv.reader(subprocess.check_output(command, text=True, timeout=timeout).splitlines())
         # The first column has the command, whose own quotes are not escaped.
         return dict(zip(reversed(names), reversed(values), strict=False))
@@ -47,10 +56,18 @@ class Server:
         """Requests a second."""
         return float(self.load(words, f"-c {CLIENTS} -P {pipeline} -n {requests} -r {keys}")["rps"])
 
+    def sample(self, words: Sequence[str], pipeline: int, requests: int, keys: int = KEYS) -> Sample:
+        """The same with the latency, and with the CPU time of all nodes."""
+        before = self.cpu_us()
+        result = self.load(words, f"-c {CLIENTS} -P {pipeline} -n {requests} -r {keys}")
+        self.settle()
+        cpu_us = per_request(before, self.cpu_us(), requests)
+        return Sample(float(result["rps"]), cpu_us, float(result["p99_latency_ms"]))
+
     def for_each_key(self, command: str, keys: int) -> None:
         """Runs the command on the 16-byte keys of `key:__rand_int__`. redis-cli fails if any reply is an error."""
         lines = "".join(command.format(f"key:{number:012}") + "\r\n" for number in range(keys))
-        subprocess.check_output(["redis-cli", "-p", str(self.port), "--pipe"], input=lines.encode(), timeout=300)
+        subprocess.check_output(["redis-cli", *self.client_flags(), "--pipe"], input=lines.encode(), timeout=300)
 
     def resident_bytes(self) -> int:
         return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)]))
@@ -117,22 +134,47 @@ def process(command: Sequence[str], env: dict[str, str] | None = None) -> Iterat
 
 @contextmanager
 def keypact(binary: str, port: int, options: str, io_threads: int | None = None) -> Iterator[Server]:
+    """A cluster of `keypact up` with these options. With `--tls`, it chooses the directory itself."""
     env = None if io_threads is None else os.environ | {"KEYPACT_IO_THREADS": str(io_threads)}
-    with process([binary, "up", "--json", "--port", str(port), *options.split()], env) as child:
+    words = options.split()
+    with ExitStack() as stack:
+        authority = None
+        if "--tls" in words:
+            directory = stack.enter_context(tempfile.TemporaryDirectory())
+            words += ["--dir", directory]
+            authority = Path(directory, "tls/ca.crt")
+        child = stack.enter_context(process([binary, "up", "--json", "--port", str(port), *words], env))
         assert child.stdout
         nodes = json.loads(child.stdout.readline())["nodes"]
         nodes.sort(key=lambda node: node["role"] != "leader")
-        leader, *others = (Server(int(node["resp"].rsplit(":", 1)[1]), node["pid"]) for node in nodes)
+        leader, *others = (
+            Server(int(node["resp"].rsplit(":", 1)[1]), node["pid"], authority=authority) for node in nodes
+        )
         if io_threads is not None and (running := leader.info("server").get("io_threads")) != str(io_threads):
             sys.exit(f"{binary} reports io_threads:{running} with KEYPACT_IO_THREADS={io_threads}")
-        yield Server(leader.port, leader.pid, others)
+        yield Server(leader.port, leader.pid, others, authority=authority)
+
+
+@dataclass(frozen=True)
+class Certificates:
+    """The files with which Valkey or Redis serves TLS to clients and replicas."""
+
+    authority: Path
+    certificate: Path
+    key: Path
+
+    def flags(self, port: int) -> list[str]:
+        ports = f"--port 0 --tls-port {port} --tls-auth-clients no --tls-replication yes".split()
+        files = ["--tls-ca-cert-file", self.authority, "--tls-cert-file", self.certificate, "--tls-key-file", self.key]
+        return [*ports, *map(str, files)]
 
 
 @contextmanager
-def redis(binary: str, port: int, options: str) -> Iterator[Server]:
+def redis(binary: str, port: int, options: str, tls: Certificates | None = None) -> Iterator[Server]:
     quiet = ["--bind", "127.0.0.1", "--save", "", "--logfile", "log"]
-    with process([binary, "--port", str(port), *quiet, *options.split()]) as child:
-        server = Server(port, child.pid)
+    ports = tls.flags(port) if tls else ["--port", str(port)]
+    with process([binary, *ports, *quiet, *options.split()]) as child:
+        server = Server(port, child.pid, authority=tls.authority if tls else None)
         while f"process_id:{child.pid}" not in (info := server.call("INFO")) or "master_link_status:down" in info:
             if child.poll() is not None:
                 sys.exit(f"{binary} exited: is port {port} in use?")
@@ -141,8 +183,10 @@ def redis(binary: str, port: int, options: str) -> Iterator[Server]:
 
 
 @contextmanager
-def replicated_redis(binary: str, port: int, replicas: int = 1, options: str = "") -> Iterator[Server]:
-    with redis(binary, port, f"{options} --repl-diskless-sync-delay 0") as primary, ExitStack() as stack:
+def replicated_redis(
+    binary: str, port: int, replicas: int = 1, options: str = "", tls: Certificates | None = None
+) -> Iterator[Server]:
+    with redis(binary, port, f"{options} --repl-diskless-sync-delay 0", tls) as primary, ExitStack() as stack:
         following = f"{options} --replicaof 127.0.0.1 {port}"
-        others = [stack.enter_context(redis(binary, port + 1 + at, following)) for at in range(replicas)]
-        yield Server(port, primary.pid, others, has_replication_offsets=True)
+        others = [stack.enter_context(redis(binary, port + 1 + at, following, tls)) for at in range(replicas)]
+        yield Server(port, primary.pid, others, has_replication_offsets=True, authority=primary.authority)

@@ -1,4 +1,4 @@
-"""The workloads in benches are valid, and cover every data command, so that a new one is counted and trained too."""
+"""The workloads in benches are valid, and cover every data command, so that a new one is counted too."""
 
 import importlib
 from pathlib import Path
@@ -26,14 +26,3 @@ def test_every_data_command_has_a_workload_that_gets_no_error(node, commands, mo
         monkeypatch.delitem(commands.command_cases.WORKLOADS, "zeros")
         with pytest.raises(commands.Failure, match="no workload for bitpos$"):
             commands.check_coverage(client)
-
-
-def test_the_training_sends_each_of_its_operations_without_an_error(node, commands):
-    training = importlib.import_module("training")
-    with commands.Client(node.port, node.host) as client:
-        training.create_keyspaces(client)
-        sent = set()
-        for pipeline in training.pipelines(1, 600, client.call("SCRIPT", "LOAD", training.SCRIPT)):
-            client.run(pipeline)
-            sent.update(words[0] for words in pipeline)
-    assert sent >= {operation.split()[0].rstrip(";") for operation in training.ACROSS_PARTITIONS}
