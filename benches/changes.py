@@ -9,18 +9,20 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from functools import partial
 from typing import Any
 
 from cluster import Row, admin, cluster
 from compare import Server
-from results import report, report_values
+from results import Sample, report, report_values
+from steady import SECONDS, lasting, paired, rates
 
 VALUE = "v" * 100
 KEY = "k:__rand_int__"
 KEY_BYTES = len("k:") + 12
 # Well above the time of a synced write, so that a probe does not queue behind itself.
 PROBE_SECONDS = 0.02
+ALTER_SECONDS = 10
 CHANGES = ["REPLICATION chain", "PARTITIONS 16"]
 
 
@@ -116,11 +118,6 @@ def change(args: argparse.Namespace, options: str) -> Iterator[Row]:
             yield f"{options}: `{name}` p99 {period}, ms", [p99(own)]
 
 
-def cpu_seconds(servers: Sequence[Server]) -> float:
-    threads = [path for server in servers for path in Path(f"/proc/{server.pid}/task").glob("*/schedstat")]
-    return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
-
-
 def profile(args: argparse.Namespace) -> None:
     """The same three nodes with the profile on and off, in alternating rounds."""
     with cluster(args) as nodes:
@@ -128,18 +125,22 @@ def profile(args: argparse.Namespace) -> None:
         servers, leader = list(nodes.values()), nodes[admin(args, "keyspace info k")["layout"][0]["leader"]]
         fill(leader, 100_000)
 
-        def measure(words: Sequence[str], pipeline: int, is_on: bool) -> tuple[float, float]:
+        entry = Server(leader.port, leader.pid, [server for server in servers if server is not leader])
+
+        def measure(words: Sequence[str], pipeline: int, is_on: bool, requests: int) -> Sample:
             for server in servers:
                 assert server.call("CONFIG", "SET", "keypact-profile", str(int(is_on))) == "OK\n"
-            requests, began = args.requests * min(pipeline, 10), cpu_seconds(servers)
-            return leader.benchmark(words, pipeline, requests), 1e9 * (cpu_seconds(servers) - began) / requests
+            return entry.sample(words, pipeline, requests)
 
         for words in (["GET", KEY], ["SET", KEY, VALUE]):
             for pipeline in (1, 16):
-                sides = [(n % 2 == 0, n % 2 == 1) for n in range(args.rounds)]
-                rounds = [{is_on: measure(words, pipeline, is_on) for is_on in order} for order in sides]
-                for at, unit in enumerate(("requests a second", "the nodes' CPU ns a request")):
-                    pairs = [(each[True][at], each[False][at]) for each in rounds]
+                least = args.requests * min(pipeline, 10)
+                on, off = (
+                    lasting(args.seconds, partial(measure, words, pipeline, is_on), least) for is_on in (True, False)
+                )
+                rounds = paired(on, off, args.rounds)
+                cpu_ns = [(1000 * (a.cpu_us or 0), 1000 * (b.cpu_us or 0)) for a, b in rounds]
+                for unit, pairs in ("requests a second", rates(rounds)), ("the nodes' CPU ns a request", cpu_ns):
                     report(f"`{words[0]}`, pipeline {pipeline}, {unit}, profile on and off", pairs, args.json)
 
 
@@ -151,16 +152,21 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=1024, help="alter: size of the keys and values")
     parser.add_argument("--rate", type=int, default=3000, help="alter: requests a second, besides 300 of the probes")
     parser.add_argument(
-        "--seconds", type=float, default=10, help="alter: time to settle, and to measure before and after"
+        "--seconds",
+        type=float,
+        help=f"alter: time to settle, and to measure before and after (default: {ALTER_SECONDS}); "
+        f"profile: the least duration of a round (default: {SECONDS})",
     )
     parser.add_argument("--after", type=float, help="alter: seconds to measure after the change, if not --seconds")
     parser.add_argument("--rounds", type=int, default=11, help="profile: rounds of each side")
     parser.add_argument(
-        "--requests", type=int, default=40_000, help="profile: per round; ten times as many if pipelined"
+        "--requests", type=int, default=40_000, help="profile: a round's least; ten times as many if pipelined"
     )
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 203 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
+    if args.seconds is None:
+        args.seconds = SECONDS if args.suite == "profile" else ALTER_SECONDS
     if args.suite == "profile":
         return profile(args)
     for options in args.change or CHANGES:

@@ -13,14 +13,17 @@ Figures are medians over rounds. CPU time is per request, summed over all server
 """
 
 import argparse
+import math
 import os
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 
 from cpu import main_thread_cpu_us, per_request
 from results import Sample, print_header, report, report_throughput
 from servers import CLIENTS, KEYS, Server, keypact, process, redis, replicated_redis, wait_for_partitions
+from steady import add_seconds_option, alternate, lasting
 
 __all__ = ["COMMANDS", "STRINGS", "VALUE", "Server", "keypact", "process", "redis", "report"]
 
@@ -62,7 +65,8 @@ ROWS = {
 }
 SYNCED = "--appendonly yes --appendfsync always"
 PEER_PORT_OFFSET = 20
-WARM_UP_SCALE = 0.2
+# These keys grow with every request, so each run begins without them.
+GROWING_KEYS = {"LPUSH": "list", "XADD": "stream"}
 
 
 def sides(args: argparse.Namespace) -> tuple[AbstractContextManager[Server], AbstractContextManager[Server]]:
@@ -95,11 +99,13 @@ def bytes_per_key(args: argparse.Namespace, commands: Sequence[str]) -> list[tup
         return pairs
 
 
-def measure(args: argparse.Namespace, server: Server, row: Row, scale: float) -> Sample:
+def measure(args: argparse.Namespace, server: Server, row: Row, wanted: int) -> Sample:
     name, pipeline = row
     script = server.call("SCRIPT", "LOAD", SCRIPTS[name]).split() if name in SCRIPTS else []
-    wanted = scale * (30_000 if pipeline == 1 else 250_000)
-    requests = pipeline * max(args.clients, round(wanted / pipeline))
+    if name in GROWING_KEYS:
+        server.call("DEL", GROWING_KEYS[name])
+        server.settle()
+    requests = pipeline * max(args.clients, math.ceil(wanted / pipeline))
     words, depth = [name, *script, *COMMANDS[name].split()], pipeline
     if args.suite == "equal" and server.has_replication_offsets:
         # Only valkey-benchmark sends a sequence of commands, and it counts each of them.
@@ -109,7 +115,7 @@ def measure(args: argparse.Namespace, server: Server, row: Row, scale: float) ->
         options += f" --threads {args.load_threads}"
     all_before, main_before = server.cpu_us(), main_thread_cpu_us(server.pid)
     program = "valkey-benchmark" if args.suite == "equal" else "redis-benchmark"
-    result = server.load(words, options, timeout=300 * max(1, scale), program=program)
+    result = server.load(words, options, timeout=300 * max(1, args.scale) + 10 * args.seconds, program=program)
     server.settle()
     return Sample(
         rate=float(result["rps"]) * pipeline / depth,
@@ -119,20 +125,18 @@ def measure(args: argparse.Namespace, server: Server, row: Row, scale: float) ->
     )
 
 
-def alternate(args: argparse.Namespace, pairs: Sequence[Pair], row: Row) -> list[list[tuple[Sample, Sample]]]:
-    """The rounds of each pair, after a warm-up. A round visits all servers, in the reverse order of the last."""
-    order, rounds = [server for pair in pairs for server in pair], []
-    for server in order:
-        measure(args, server, row, WARM_UP_SCALE * min(1, args.scale))
-    for _ in range(args.rounds):
-        rounds.append({server.port: measure(args, server, row, args.scale) for server in order})
-        order.reverse()
-    return [[(each[ours.port], each[theirs.port]) for each in rounds] for ours, theirs in pairs]
+def measure_row(args: argparse.Namespace, pairs: Sequence[Pair], row: Row) -> list[list[tuple[Sample, Sample]]]:
+    """The rounds of each pair. A round visits all servers."""
+    _, pipeline = row
+    requests = math.ceil(args.scale * (30_000 if pipeline == 1 else 250_000))
+    loads = [lasting(args.seconds, partial(measure, args, server, row), requests) for pair in pairs for server in pair]
+    rounds = alternate(loads, args.rounds)
+    return [[(each[ours], each[ours + 1]) for each in rounds] for ours in range(0, len(loads), 2)]
 
 
-def preload(pair: Pair) -> None:
+def preload(servers: Sequence[Server]) -> None:
     """Every read finds its key and every SET overwrites one, whichever rows are selected."""
-    for server in pair:
+    for server in servers:
         server.for_each_key("SET {} " + VALUE, KEYS)
 
 
@@ -150,7 +154,7 @@ def compare_throughput(args: argparse.Namespace, rows: Sequence[Row]) -> None:
         preload((ours, theirs))
         print_header(args.json)
         for row in rows:
-            report_throughput(title(row), alternate(args, [(ours, theirs)], row)[0], args.json)
+            report_throughput(title(row), measure_row(args, [(ours, theirs)], row)[0], args.json)
 
 
 def compare_threads(args: argparse.Namespace, rows: Sequence[Row]) -> None:
@@ -164,7 +168,7 @@ def compare_threads(args: argparse.Namespace, rows: Sequence[Row]) -> None:
             pairs.append((ours, theirs))
         print_header(args.json, main_thread=True)
         for row in rows:
-            by_count = dict(zip(args.io_threads, alternate(args, pairs, row), strict=True))
+            by_count = dict(zip(args.io_threads, measure_row(args, pairs, row), strict=True))
             for count, rounds in by_count.items():
                 report_throughput(f"{title(row)}, I/O threads {count}", rounds, args.json, baseline=by_count[0])
 
@@ -211,13 +215,14 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 223 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     parser.add_argument("--only", metavar="TEXT[,TEXT]", help="rows such as SET:16,EVALSHA; for memory, substrings")
-    parser.add_argument("--scale", type=float, default=1, help="multiplies the requests of a round; not for memory")
+    add_seconds_option(parser)
+    parser.add_argument("--scale", type=float, default=1, help="multiplies a round's least requests; not for memory")
     parser.add_argument("--clients", type=int, default=CLIENTS, help="connections (default: %(default)s)")
     parser.add_argument(
         "--load-threads",
         type=int,
         default=0,
-        help="threads of redis-benchmark, which then times in steps of 250 ms: raise --scale until rounds take 5 s",
+        help="threads of redis-benchmark, which then times in steps of 250 ms: add --seconds 5",
     )
     parser.add_argument(
         "--io-threads",

@@ -16,8 +16,9 @@ from itertools import islice
 from typing import Any
 
 import redis
-from results import report
+from results import Sample, report
 from servers import Server, keypact, process, wait_for
+from steady import add_seconds_option, lasting, paired, rates
 
 ITEMS = [{"id": n, "name": f"product number {n}", "price": n + 0.99, "sold": n > 5} for n in range(10)]
 DOCUMENT = json.dumps({"items": ITEMS, "note": "x" * 1024}, separators=(",", ":"))[:1022] + '"}'
@@ -25,7 +26,12 @@ SCHEMA = "SCHEMA tag TAG n NUMERIC"
 
 
 def compare(options: argparse.Namespace, work: str, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
-    report(work, [(ours(), theirs()) for _ in range(options.rounds)], options.json)
+    report(work, paired(ours, theirs, options.rounds), options.json)
+
+
+def compare_rates(options: argparse.Namespace, work: str, loads: Iterable[Callable[[int], Sample]], least: int) -> None:
+    ours, theirs = (lasting(options.seconds, run, least) for run in loads)
+    report(work, rates(paired(ours, theirs, options.rounds)), options.json)
 
 
 def median_us(work: Callable[[], object], count: int) -> float:
@@ -55,8 +61,8 @@ def documents(options: argparse.Namespace, servers: Sequence[Server]) -> None:
         load(connect(server), (["JSON.SET", f"j:{n:012}", "$", DOCUMENT] for n in range(20_000)))
     for words in ["JSON.SET", "j:__rand_int__", "$", DOCUMENT], ["JSON.GET", "j:__rand_int__"]:
         for depth in 1, 16:
-            rounds = (partial(server.benchmark, words, depth, options.requests, 20_000) for server in servers)
-            compare(options, f"{words[0]} a second, pipeline {depth}", *rounds)
+            loads = (partial(server.sample, words, depth, keys=20_000) for server in servers)
+            compare_rates(options, f"{words[0]} a second, pipeline {depth}", loads, options.requests)
 
 
 def tag_and_range(server: Server, count: int) -> Callable[[], float]:
@@ -98,18 +104,18 @@ def vectors(options: argparse.Namespace, server: Server) -> None:
 def indexed_writes(options: argparse.Namespace, server: Server) -> None:
     """Each write changes all three fields. The time includes a query, which waits for the index."""
 
-    def rate(prefix: str, depth: int) -> float:
+    def measure(prefix: str, depth: int, count: int) -> Sample:
         fields = ["tag", "t__rand_int__", "n", "__rand_int__", "text", "running w__rand_int__"]
-        count: int = options.requests * (2 if depth == 1 else 8)
         start = time.perf_counter()
         server.benchmark(["HSET", f"{prefix}:__rand_int__", *fields], depth, count)
         server.call("FT.SEARCH", "h", "none")
-        return count / (time.perf_counter() - start)
+        return Sample(count / (time.perf_counter() - start))
 
     server.call(*f"FT.CREATE h PREFIX 1 h: {SCHEMA} text TEXT".split())
     for depth in 1, 16:
-        rates = (partial(rate, prefix, depth) for prefix in "hp")
-        compare(options, f"HSET a second, pipeline {depth}, beside no index", *rates)
+        loads = (partial(measure, prefix, depth) for prefix in "hp")
+        least = options.requests * (2 if depth == 1 else 8)
+        compare_rates(options, f"HSET a second, pipeline {depth}, beside no index", loads, least)
 
 
 def growth(options: argparse.Namespace, server: Server) -> None:
@@ -134,7 +140,8 @@ def main() -> None:
     parser.add_argument("--kvrocks", help="its binary; without it, those comparisons are left out")
     parser.add_argument("--only", choices=parts, action="append", help="may be repeated")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--requests", type=int, default=50_000, help="JSON commands in a round; HSET gets more")
+    add_seconds_option(parser)
+    parser.add_argument("--requests", type=int, default=50_000, help="a round's least JSON commands; HSET gets more")
     parser.add_argument("--port", type=int, default=11701)
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     options = parser.parse_args()

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from compare import COMMANDS, VALUE
-from cpu import per_request
-from results import Sample, print_header, print_row, report_throughput
-from servers import CLIENTS, KEYS, Server, fields, keypact, leaders_are_spread, redis, wait_for, wait_for_partitions
+from results import print_header, print_row, report_throughput
+from servers import CLIENTS, Server, fields, keypact, leaders_are_spread, redis, wait_for, wait_for_partitions
+from steady import add_seconds_option, alternate, lasting, repeating
 
 SET = f"SET {COMMANDS['SET']}".split()
 PARTS = ("writes", "backlog", "latency")
@@ -58,13 +58,6 @@ def cluster(binary: str, port: int, options: str) -> Iterator[Server]:
         yield server
 
 
-def measure_writes(server: Server, pipeline: int, requests: int) -> Sample:
-    before = server.cpu_us()
-    result = server.load(SET, f"-c {CLIENTS} -P {pipeline} -n {requests} -r {KEYS}")
-    server.settle()
-    return Sample(float(result["rps"]), per_request(before, server.cpu_us(), requests), float(result["p99_latency_ms"]))
-
-
 def writes(args: argparse.Namespace, nodes: int) -> None:
     """Each side has its own cluster. The first load fills the feed, so that every round also pays for trimming it."""
     sides = {"on": (args.keypact, f"--feed {args.feed_mb}mb"), "off": (args.keypact, "")}
@@ -74,13 +67,10 @@ def writes(args: argparse.Namespace, nodes: int) -> None:
             name: stack.enter_context(cluster(binary, args.port + 10 * at, f"--nodes {nodes} {options}"))
             for at, (name, (binary, options)) in enumerate(sides.items())
         }
-        for name, server in servers.items():
-            server.benchmark(SET, 16, (args.feed_mb << 20) // len(VALUE) if name == "on" else args.requests)
+        servers["on"].benchmark(SET, 16, (args.feed_mb << 20) // len(VALUE))
         for pipeline, requests in ((16, args.requests), (1, max(args.requests // 8, CLIENTS))):
-            rounds = []
-            for turn in range(args.rounds):
-                order = sorted(servers, reverse=turn % 2 == 1)
-                rounds.append({name: measure_writes(servers[name], pipeline, requests) for name in order})
+            loads = [lasting(args.seconds, partial(each.sample, SET, pipeline), requests) for each in servers.values()]
+            rounds = [dict(zip(servers, samples, strict=True)) for samples in alternate(loads, args.rounds)]
             work = f"`SET`, {nodes} node{'s' * (nodes > 1)}, pipeline {pipeline}"
             report_throughput(f"{work}, feed on against off", [(r["on"], r["off"]) for r in rounds], args.json)
             if args.baseline:
@@ -130,6 +120,12 @@ def drain_command(binary: str, port: int, cursor: str) -> None:
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True, timeout=600)
 
 
+def changes_per_second(drain: Callable[[], None], changes: int) -> float:
+    start = time.perf_counter()
+    drain()
+    return changes / (time.perf_counter() - start)
+
+
 def backlog(args: argparse.Namespace, partitions: int) -> None:
     """One SET is one transaction. Every round reads the same backlog."""
     changes = args.changes
@@ -144,13 +140,8 @@ def backlog(args: argparse.Namespace, partitions: int) -> None:
         for place, node in (places if partitions == 1 else {f"{partitions} partitions on 3 nodes": 0}).items():
             readers[f"{place}, raw socket"] = partial(drain_socket, args.port + node, cursor, changes)
             readers[f"{place}, `keypact feed`"] = partial(drain_command, args.keypact, args.port + node, cursor)
-        rates: dict[str, list[float]] = {name: [] for name in readers}
-        for turn in range(args.rounds):
-            for name in sorted(readers, reverse=turn % 2 == 1):
-                start = time.perf_counter()
-                readers[name]()
-                rates[name].append(changes / (time.perf_counter() - start))
-        for name, each in rates.items():
+        drains = [repeating(args.seconds, partial(changes_per_second, drain, changes)) for drain in readers.values()]
+        for name, each in zip(readers, zip(*alternate(drains, args.rounds), strict=True), strict=True):
             figures = {"median": statistics.median(each), "lowest": min(each), "highest": max(each)}
             print_figures(f"changes a second, {name}", figures, 0, args.json)
 
@@ -234,7 +225,8 @@ def main() -> None:
     parser.add_argument("--baseline", help="a keypact binary without feeds, to show what they cost when off")
     parser.add_argument("--only", choices=PARTS, action="append", help="may be repeated")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--requests", type=int, default=400_000, help="SETs per round; an eighth without pipelining")
+    add_seconds_option(parser)
+    parser.add_argument("--requests", type=int, default=400_000, help="a round's least SETs; an eighth if unpipelined")
     parser.add_argument("--feed-mb", type=int, default=64, help="size of the feed during the SETs")
     parser.add_argument("--changes", type=int, default=500_000, help="length of the backlog")
     parser.add_argument("--samples", type=int, default=100, help="latency samples per round")

@@ -117,14 +117,14 @@ RUNS = {
         " --only SET,GET:1,GET:16,HSET,LPUSH,ZADD,XADD,EVALSHA:1"
     ),
     "footprint": Run("footprint.py {keypact} {valkey-server} --json", ""),
-    "bullmq": Run("bullmq.py {keypact} {valkey-server} --json --jobs 3000", "redis-benchmark npm"),
+    "bullmq": Run("bullmq.py {keypact} {valkey-server} --json", "redis-benchmark npm"),
     "etcd": Run(
-        PEERS + " etcd --keypact {keypact} --json --rounds 3 --seconds 1 --only throughput"
+        PEERS + " etcd --keypact {keypact} --json --rounds 3 --seconds 2 --only throughput"
         " --ops set,get --clients 1,64 --values 64 --placements leader",
         "etcd",
     ),
-    "transactions": Run("transactions.py {keypact} {postgres/} --json --rounds 3 --seconds 1"),
-    "topics": Run("topics.py {keypact} {nats-server} --json --rounds 3 --seconds 1 --samples 200"),
+    "transactions": Run("transactions.py {keypact} {postgres/} --json --rounds 3 --seconds 2"),
+    "topics": Run("topics.py {keypact} {nats-server} --json --rounds 3 --samples 200"),
     "calibration": Run("{keypact} lab calibrate --json", "", repeats=3),
     "idle": Run("cluster.py idle {keypact} --json"),
     "failover": Run("cluster.py failover {keypact} --json"),
@@ -132,9 +132,9 @@ RUNS = {
     "sentinels": Run("sentinels.py {keypact} --json", "pytest redis npm"),
     "regions": Run("regions.py {keypact} --samples 5 --rounds 2", "root ip pytest redis"),
     "partitions": Run("compare.py partitions {keypact} {keypact} --json --rounds 3"),
-    "tls": Run("tls.py {keypact} --json --requests 30000"),
-    "once": Run("once.py {keypact} --json --requests 25000"),
-    "feeds": Run("feeds.py {keypact} --json --only writes --rounds 3 --requests 200000 --feed-mb 16"),
+    "tls": Run("tls.py {keypact} {valkey-server} --json", "valkey-benchmark"),
+    "once": Run("once.py {keypact} --json"),
+    "feeds": Run("feeds.py {keypact} --json --only writes --rounds 3 --feed-mb 16"),
     "script-cores": Run("{keypact} bench --json --cores 1,2 --work script", ""),
     "cores": Run("{keypact} bench --json --cores 1,4 --hosts 3 --work get,set,pipelined-get,pipelined-set", ""),
     "memory": Run("compare.py memory {keypact} {valkey-server} --json --rounds 1"),
@@ -154,8 +154,11 @@ RUNS = {
         "root redis-benchmark",
     ),
     "documents": Run(
-        f"documents.py {BESIDE_KVROCKS} --only kvrocks --only vectors --only writes --rounds 3 --requests 20000",
+        f"documents.py {BESIDE_KVROCKS} --only kvrocks --only vectors --rounds 3 --requests 20000",
         "redis-benchmark redis numpy",
+    ),
+    "indexed-writes": Run(
+        "documents.py --keypact {keypact} --json --only writes --rounds 3 --requests 20000", "redis-benchmark redis"
     ),
     "overload": Run("neighbours.py overload {keypact}"),
     "change": Run(

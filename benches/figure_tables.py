@@ -219,7 +219,7 @@ def features(results: Results) -> Rows:
     for name, run, work in (
         ("`ONCE`, with a new token each time", "once", "`ONCE SET` against `SET`, pipeline {}"),
         ("A full change feed", "feeds", "`SET`, 3 nodes, pipeline {}, feed on against off"),
-        ("A search index (`HSET`, one node)", "documents", "HSET a second, pipeline {}, beside no index"),
+        ("A search index (`HSET`, one node)", "indexed-writes", "HSET a second, pipeline {}, beside no index"),
     ):
         rows.append([name, *(ratio(results.row(run, work.format(depth))["ratios"]) for depth in (1, 16)), "", ""])
     return rows
@@ -376,7 +376,7 @@ TABLES = {
     "clients": Table(clients, ["sentinels"]),
     "regions": Table(regions, ["regions"]),
     "lost-region": Table(lost_region, ["regions"]),
-    "features": Table(features, ["partitions", "tls", "once", "feeds", "documents"]),
+    "features": Table(features, ["partitions", "tls", "once", "feeds", "indexed-writes"]),
     "simulator": Table(simulator, ["calibration"]),
     "memory": Table(memory, ["memory"]),
     "idle": Table(idle, ["idle"]),

@@ -4,8 +4,10 @@ import argparse
 import subprocess
 import time
 from collections.abc import Sequence
+from functools import partial
 
 from compare import VALUE, Server, keypact, redis, report
+from steady import add_seconds_option, paired, repeating
 
 
 def load(target: Server, keys: int, command: Sequence[str], data: bytes = b"") -> float:
@@ -23,6 +25,7 @@ def main() -> None:
     parser.add_argument("peer", help="valkey-server or redis-server")
     parser.add_argument("--keys", type=int, default=400_000)
     parser.add_argument("--rounds", type=int, default=3)
+    add_seconds_option(parser)
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 202 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
@@ -41,7 +44,8 @@ def main() -> None:
         file = source.call("CONFIG", "GET", "dir").splitlines()[1] + "/dump.rdb"
         for name, origin in (("RDB file", file), ("running server", f"127.0.0.1:{source.port}")):
             command = [args.keypact, "import", origin, "--port", str(ours.port)]
-            pairs = [(load(ours, args.keys, command), pipe(theirs)) for _ in range(args.rounds)]
+            importing = repeating(args.seconds, partial(load, ours, args.keys, command))
+            pairs = paired(importing, repeating(args.seconds, partial(pipe, theirs)), args.rounds)
             report(f"import, {name}", pairs, args.json)
 
 

@@ -11,8 +11,10 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 
 from servers import KEYS, Server, fields, process, wait_for
+from steady import add_seconds_option, paired, repeating
 
 VALUE = "v" * 64
 MIXED = "".join(f"SET k:{n % KEYS:012} {VALUE}\r\nGET k:{n * 7 % KEYS:012}\r\n" for n in range(150_000)).encode()
@@ -58,6 +60,7 @@ def main() -> None:
     parser.add_argument("keypact", help="keypact binary, by absolute path")
     parser.add_argument("release", help="the binary of release 93ef05c, by absolute path")
     parser.add_argument("--rounds", type=int, default=5)
+    add_seconds_option(parser)
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 703 above")
     args = parser.parse_args()
     works: list[tuple[str, Callable[[Server], float], int]] = [
@@ -70,7 +73,8 @@ def main() -> None:
         cluster(args.keypact, args.release, args.port + 500, 3) as without,
     ):
         for name, run, at in works:
-            rounds = [(run(with_trailers[at]), run(without[at])) for _ in range(args.rounds)]
+            ours, theirs = (repeating(args.seconds, partial(run, nodes[at])) for nodes in (with_trailers, without))
+            rounds = paired(ours, theirs, args.rounds)
             ratios = sorted(round(first / second, 2) for first, second in rounds)
             first, second = (round(statistics.median(side)) for side in zip(*rounds, strict=True))
             print(json.dumps({"work": name, "with": first, "without": second, "ratios": ratios}), flush=True)

@@ -13,8 +13,10 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from compare import keypact, process, report
+from steady import add_seconds_option, paired
 
 PAYLOAD = "v" * 63 + "~"
 
@@ -131,7 +133,7 @@ def main() -> None:
     parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
     parser.add_argument("peer", help="nats-server binary")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.5, help="length of one round")
+    add_seconds_option(parser)
     parser.add_argument("--publishers", type=int, default=32)
     parser.add_argument("--samples", type=int, default=500, help="latency samples per order")
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 203 above")
@@ -146,11 +148,8 @@ def main() -> None:
             row = {"work": f"latency, {name}", "median_ms": median, "p99_ms": p99}
             print(json.dumps(row) if args.json else f"| {name} | median {median:.2f} ms | p99 {p99:.2f} ms |")
         for window in (1, 32):
-            pairs = []
-            for turn in range(args.rounds):
-                names = ("JetStream", "total") if turn % 2 else ("total", "JetStream")
-                rates = {name: sides[name].throughput(window, args.seconds) for name in names}
-                pairs.append((rates["total"], rates["JetStream"]))
+            loads = [partial(side.throughput, window, args.seconds) for side in (sides["total"], theirs)]
+            pairs = paired(loads[0], loads[1], args.rounds)
             report(f"total order, {args.publishers} publishers, {window} in flight each", pairs, args.json)
 
 

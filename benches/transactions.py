@@ -19,11 +19,13 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 from cpu import per_request, tree_cpu_us
 from results import Sample, print_header, report, report_throughput
 from servers import keypact
+from steady import add_seconds_option, alternate
 
 Requests = list[tuple[socket.socket, bytes]]
 Transfer = Callable[[], Iterator[Requests]]
@@ -167,7 +169,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=32)
     parser.add_argument("--accounts", type=int, default=100_000, help="in each partition")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=3, help="length of a round")
+    add_seconds_option(parser, default=3)
     parser.add_argument("--port", type=int, default=11001, help="first of the ports used, up to 203 above")
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
@@ -182,8 +184,9 @@ def main() -> None:
             ([keypact_client(server.port, args.accounts) for _ in range(args.clients)], exec_is_complete, our_pids),
             ([postgres_client(ports, args.accounts) for _ in range(args.clients)], query_is_complete, their_pids),
         ]
-        rounds = [{s: measure(*sides[s], args.seconds) for s in (n % 2, 1 - n % 2)} for n in range(args.rounds)]
-        samples, medians = [(r[0][0], r[1][0]) for r in rounds], [(r[0][1], r[1][1]) for r in rounds]
+        rounds = alternate([partial(measure, *side, args.seconds) for side in sides], args.rounds)
+        samples = [(ours, theirs) for (ours, _), (theirs, _) in rounds]
+        medians = [(ours, theirs) for (_, ours), (_, theirs) in rounds]
         print_header(args.json)
         report_throughput(f"transfers a second, {args.clients} clients", samples, args.json)
         report(f"median latency, µs, {args.clients} clients", medians, args.json)
