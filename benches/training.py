@@ -19,7 +19,8 @@ from servers import Server, accepts_writes, keypact, wait_for
 from traffic import create_keyspaces, run_traffic
 from workloads import WORKLOADS, Coverage, started
 
-PASSES = 4
+# The compiler ranks code by its share of all counts, so more passes would take from the share of the usual traffic.
+PASSES = 2
 
 
 def serve(server: Server, count: int) -> None:

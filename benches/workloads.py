@@ -217,7 +217,7 @@ WORKLOADS = [
     *(Workload(family, ONE_NODE, partial(data_family, family)) for family in sorted(FAMILIES)),
     Workload("json", ONE_NODE, search.documents),
     Workload("search-indexing", ONE_NODE, search.indexing),
-    Workload("search-text", ONE_NODE, partial(search.shop, search.TEXT_QUERIES, 30)),
+    Workload("search-text", ONE_NODE, partial(search.shop, search.TEXT_QUERIES, 10)),
     Workload("search-filters", ONE_NODE, partial(search.shop, search.FILTER_QUERIES, 100)),
     Workload("search-aggregates", ONE_NODE, search.aggregates),
     Workload("search-json", ONE_NODE, search.indexed_documents),
