@@ -20,7 +20,7 @@ const GENERATE: &str = "KEYPACT_PROFILE_GENERATE";
 /// In the second build, this variable holds the merged profile.
 const USE: &str = "KEYPACT_PROFILE_USE";
 
-/// The crates that are no part of a node. The training hardly runs them, so a profile would make the compiler optimize them for size.
+/// The crates that are no part of a node. The training hardly runs them, so a profile would keep the compiler from inlining in them.
 const TOOL_CRATES: [&str; 7] = [
     "keypact",
     "keypact_backup",
@@ -30,6 +30,10 @@ const TOOL_CRATES: [&str; 7] = [
     "keypact_migrate",
     "keypact_simulator",
 ];
+
+/// By default, LLVM optimizes for size whatever the profile does not show to be hot, and so vectorizes none of its loops. The tool
+/// crates get this flag too, because one of them generates the code of the linked program.
+const NEVER_FOR_SIZE: &str = "-Cllvm-args=-pgso=false";
 
 const PROFILE_FILE: &str = "keypact.profdata";
 const TRAINING_LIMIT: Duration = Duration::from_mins(20);
@@ -55,8 +59,8 @@ impl Stage {
             (Stage::Generate(directory), true) => {
                 vec![with_path("-Cprofile-generate", directory), "-Copt-level=0".into()]
             }
-            (Stage::Use(profile), false) => vec![with_path("-Cprofile-use", profile)],
-            (Stage::Use(_), true) => Vec::new(),
+            (Stage::Use(profile), false) => vec![with_path("-Cprofile-use", profile), NEVER_FOR_SIZE.into()],
+            (Stage::Use(_), true) => vec![NEVER_FOR_SIZE.into()],
         }
     }
 
@@ -102,6 +106,11 @@ pub(crate) fn directory(repository: &Repository) -> PathBuf {
     repository.target.join("pgo")
 }
 
+/// Where [`optimize`] leaves the binary. A plain build with the profile `dist` would replace the file in Cargo's directory.
+pub(crate) fn binary(repository: &Repository) -> PathBuf {
+    directory(repository).join("keypact")
+}
+
 /// Builds an instrumented binary, and writes the profile of its training.
 pub(crate) fn train(repository: &Repository) -> Result<(), Failure> {
     let profdata = find_profdata(repository)?;
@@ -141,8 +150,7 @@ pub(crate) fn optimize(repository: &Repository) -> Result<PathBuf, Failure> {
             "the profile does not match the binary: it has none of the hottest functions",
         ));
     }
-    // A plain build with the profile `dist` would replace the file in Cargo's directory.
-    let binary = directory.join("keypact");
+    let binary = binary(repository);
     fs::copy(&optimized, &binary).map_err(at(&binary))?;
     Ok(binary)
 }
@@ -189,8 +197,8 @@ mod tests {
         let (generate, apply) = (Stage::Generate("a b".into()), Stage::Use("p".into()));
         assert_eq!(generate.flags("keypact_node"), ["-Cprofile-generate=a b"]);
         assert_eq!(generate.flags("keypact"), ["-Cprofile-generate=a b", "-Copt-level=0"]);
-        assert_eq!(apply.flags("keypact_node"), ["-Cprofile-use=p"]);
-        assert!(apply.flags("keypact_lab").is_empty());
+        assert_eq!(apply.flags("keypact_node"), ["-Cprofile-use=p", "-Cllvm-args=-pgso=false"]);
+        assert_eq!(apply.flags("keypact"), ["-Cllvm-args=-pgso=false"]);
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Installation from Git, from packaged crates, and from the packages of `cargo xtask dist`.
 
+use std::path::PathBuf;
+
 use super::Context;
 use super::sources::Inputs;
 use super::unit::Unit;
 use crate::dist;
 use crate::process::{Failure, Task, read_file, write_file};
+use crate::repository::Build;
 
 /// Packages every crate, installs the binary in every way, and starts it outside the checkout.
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
@@ -13,6 +16,7 @@ pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
         Unit::new("install/serve", serve),
         Unit::new("install/training", |context| train(context).map(|()| "trained".to_owned())),
         Unit::new("install/dist", distribute),
+        Unit::new("install/speed", compare_speed),
     ])
 }
 
@@ -42,11 +46,26 @@ fn train(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The packages' binary. A new training deletes it, so one that exists is from these sources.
+fn optimized_binary(context: &Context) -> Result<PathBuf, Failure> {
+    train(context)?;
+    let binary = dist::pgo::binary(context.repository);
+    if binary.exists() { Ok(binary) } else { dist::pgo::optimize(context.repository) }
+}
+
+/// Fails with the names of the workloads on which the packages' binary is slower than that of `cargo install`.
+fn compare_speed(context: &Context) -> Result<String, Failure> {
+    let packaged = optimized_binary(context)?;
+    let plain = context.repository.keypact(Build::Server)?;
+    let comparison = Task::new(context.repository, "python3").argument("benches/builds.py");
+    comparison.arguments([packaged, plain]).run()?;
+    Ok("slower on no workload".to_owned())
+}
+
 /// Builds the packages of a release. The step `e2e` runs the same tests on packages of its own binary.
 fn distribute(context: &Context) -> Result<String, Failure> {
     let pytest = context.python()?.tool(context.repository, "pytest");
-    train(context)?;
-    let binary = dist::pgo::optimize(context.repository)?;
+    let binary = optimized_binary(context)?;
     let packages = dist::build(context.repository, &dist::Options::for_binary(binary.clone()))?;
     pytest
         .arguments(["tests/e2e/test_packages.py", "-m", "long"])

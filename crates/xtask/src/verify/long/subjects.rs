@@ -212,7 +212,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "the instrumented build and its training, for the packages",
         parts: 1,
         units: "install/training",
-        paths: "benches/training.py crates/xtask/src/dist/pgo.rs",
+        paths: "benches/training.py benches/traffic.py benches/workload crates/xtask/src/dist/pgo.rs",
     },
     Subject {
         name: "packages",
@@ -220,6 +220,13 @@ pub(super) static SUBJECTS: &[Subject] = &[
         parts: 1,
         units: "install/dist",
         paths: "crates/xtask/src/dist/pgo.rs",
+    },
+    Subject {
+        name: "package-speed",
+        about: "the packages' binary beside a plain build, on each family of commands",
+        parts: 1,
+        units: "install/speed",
+        paths: "benches/builds.py benches/workload crates/xtask/src/dist/pgo.rs",
     },
     Subject {
         name: "arm",
