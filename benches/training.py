@@ -14,10 +14,12 @@ import sys
 import tempfile
 from itertools import groupby
 
-from commands import Client, Failure
+from commands import FAMILIES, Client, Failure
 from servers import Server, accepts_writes, keypact, wait_for
 from traffic import create_keyspaces, run_traffic
-from workloads import WORKLOADS, Coverage, started
+from workload_search import documents
+from workload_session import Session
+from workloads import WORKLOADS, Coverage, data_commands, started
 
 # The compiler ranks code by its share of all counts, so more passes would take from the share of the usual traffic.
 PASSES = 2
@@ -46,14 +48,16 @@ def train_families(binary: str, port: int, scale: float) -> None:
     coverage.check()
 
 
-def train_traffic(binary: str, port: int, count: int) -> None:
+def train_traffic(binary: str, port: int, count: int, scale: float) -> None:
     with tempfile.TemporaryDirectory() as directory:
         one_node = f"--nodes 1 --dir {directory}/one"
-        print("one node: mixed traffic around a checkpoint", file=sys.stderr)
-        with keypact(binary, port, one_node, io_threads=0) as server, Client(server.port) as client:
-            serve(server, count // 2)
-            client.call("SAVE")
-            run_traffic(server, count // 2)
+        print("one node: values of each type, a checkpoint and mixed traffic", file=sys.stderr)
+        with keypact(binary, port, one_node, io_threads=0) as server, Session(server, scale) as session:
+            # Preparing a workload builds its values, which the recovery and the backup below then read.
+            data_commands(FAMILIES, session)
+            documents(session)
+            session.run("SAVE")
+            serve(server, count)
         print("one node with an I/O thread: recovery, mixed traffic and a backup", file=sys.stderr)
         with keypact(binary, port, one_node, io_threads=1) as server:
             wait_for(lambda: accepts_writes(server), "the recovery")
@@ -77,7 +81,7 @@ def main() -> None:
     binary = os.path.abspath(arguments.keypact)
     try:
         train_families(binary, arguments.port, arguments.scale)
-        train_traffic(binary, arguments.port, arguments.pipelines)
+        train_traffic(binary, arguments.port, arguments.pipelines, arguments.scale)
     except (Failure, OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"error: {error}")
 

@@ -4,7 +4,7 @@
 server's command table has a command that no workload sends, unless it is listed here with a reason.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -93,10 +93,9 @@ class Recorder(Client):
         return super().run(listed)
 
 
-def data_family(family: str, session: Session) -> Pass:
-    """The cases of `command_cases.py` whose commands are in this family. They change their values, so each pass builds
-    those anew."""
-    names = [name for name, its_family in command_families(session.client).items() if its_family == family]
+def data_commands(families: Collection[str], session: Session) -> Pass:
+    """The cases of `command_cases.py` for these families. They change their values, so each pass builds those anew."""
+    names = [name for name, family in command_families(session.client).items() if family in families]
     cases = [
         replace(case, calls=session.scaled(case.calls))
         for case in command_cases.cases()
@@ -214,7 +213,7 @@ def mixed(session: Session) -> Pass:
 
 # A deployment's workloads are adjacent. Those that leave keyspaces behind come last, since these cost time when idle.
 WORKLOADS = [
-    *(Workload(family, ONE_NODE, partial(data_family, family)) for family in sorted(FAMILIES)),
+    *(Workload(family, ONE_NODE, partial(data_commands, [family])) for family in sorted(FAMILIES)),
     Workload("json", ONE_NODE, search.documents),
     Workload("search-indexing", ONE_NODE, search.indexing),
     Workload("search-text", ONE_NODE, partial(search.shop, search.TEXT_QUERIES, 10)),
