@@ -96,6 +96,14 @@ def valkey(results: Results) -> Rows:
     return [["Work", "Keypact", "Valkey", "Ratio", "CPU, µs", "p99, ms"], *body]
 
 
+def tls(results: Results) -> Rows:
+    rows = [["Work", "Keypact", "Valkey", "Ratio"]]
+    for command, pipeline in STRINGS:
+        record = results.row("tls", f"`{command}`, pipeline {pipeline}, beside Valkey")
+        rows.append([title(command, pipeline), *sides(record)])
+    return rows
+
+
 def headlines(results: Results) -> Rows:
     """The README's part of the table `valkey`. It gives one rate for `SET`, with both of its ratios."""
     rows = replicated_rows(results)
@@ -367,6 +375,7 @@ TABLES = {
     "setup": Table(setup, []),
     "headlines": Table(headlines, ["replicated", "equal"]),
     "valkey": Table(valkey, ["replicated", "equal"]),
+    "tls": Table(tls, ["tls"]),
     "one-node": Table(one_node, ["synced", "bullmq"]),
     "empty-node": Table(empty_node, ["footprint"]),
     "other-systems": Table(other_systems, ["etcd", "transactions", "topics"]),
