@@ -217,23 +217,33 @@ impl Space {
 /// Sums the squared differences from `query`, or the products with it.
 #[multiversion(targets("x86_64+avx2"))]
 fn sums<const SQUARES: bool>(query: &[f32], vectors: [&[f32]; GROUP]) -> [f32; GROUP] {
-    let term = |x: f32, y: f32| if SQUARES { (x - y) * (x - y) } else { x * y };
     let (blocks, rest) = query.as_chunks::<LANES>();
     let [a, b, c, d] = vectors.map(|vector| &vector.as_chunks::<LANES>().0[..blocks.len()]);
     let mut lanes = [[0.0; LANES]; GROUP];
     for (at, block) in blocks.iter().enumerate() {
         // With a further loop over the four vectors, the compiler does not vectorize this one.
-        for lane in 0..LANES {
-            lanes[0][lane] += term(block[lane], a[at][lane]);
-            lanes[1][lane] += term(block[lane], b[at][lane]);
-            lanes[2][lane] += term(block[lane], c[at][lane]);
-            lanes[3][lane] += term(block[lane], d[at][lane]);
-        }
+        add_terms::<SQUARES>(&mut lanes[0], block, &a[at]);
+        add_terms::<SQUARES>(&mut lanes[1], block, &b[at]);
+        add_terms::<SQUARES>(&mut lanes[2], block, &c[at]);
+        add_terms::<SQUARES>(&mut lanes[3], block, &d[at]);
     }
     // Otherwise the compiler vectorizes the loop above across the four vectors, to suit the sums below.
     let lanes = core::hint::black_box(lanes);
     core::array::from_fn(|at| {
-        let last = rest.iter().zip(&vectors[at][LANES * blocks.len()..]).map(|(x, y)| term(*x, *y));
-        lanes[at].into_iter().chain(last).sum()
+        let last = rest.iter().zip(&vectors[at][LANES * blocks.len()..]);
+        lanes[at].into_iter().chain(last.map(|(x, y)| term::<SQUARES>(*x, *y))).sum()
     })
+}
+
+/// One loop for all four vectors would be too large to unroll in a build with a profile, and its sums would then stay in memory.
+#[inline(always)]
+fn add_terms<const SQUARES: bool>(sums: &mut [f32; LANES], query: &[f32; LANES], vector: &[f32; LANES]) {
+    for lane in 0..LANES {
+        sums[lane] += term::<SQUARES>(query[lane], vector[lane]);
+    }
+}
+
+#[inline(always)]
+fn term<const SQUARES: bool>(x: f32, y: f32) -> f32 {
+    if SQUARES { (x - y) * (x - y) } else { x * y }
 }
