@@ -5,6 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 from harness import wait_for
+from observing import metric
+from test_region_tools import wait_for_regions
 
 INCREMENT = "return redis.call('INCR', KEYS[1])"
 
@@ -50,3 +52,41 @@ def test_fifty_clients_lose_no_write_when_a_node_hangs(spread, writes):
         finally:
             load.kill()
     assert total() == writes
+
+
+def rounds_of_a_load(node, keyspace):
+    """The rounds that the node gathers while 20 clients write in turn."""
+    before = metric(node, "write_rounds_total")
+    options = ["-h", node.host, "-p", str(node.port), "-c", "20", "-n", "600", "-r", "100", "-q"]
+    subprocess.run(["redis-benchmark", *options, "INCR", f"{keyspace}:__rand_int__"], check=True, capture_output=True)
+    return metric(node, "write_rounds_total") - before
+
+
+def test_an_operator_turns_gathering_off_and_on(spread):
+    node = spread.nodes[0]
+    wait_for(lambda: rounds_of_a_load(node, "spread") > 0, "a round")
+    assert node("CONFIG", "SET", "keypact-gather-writes", 0) == "OK"
+    assert node("CONFIG", "GET", "keypact-gather-writes") == [b"keypact-gather-writes", b"0"]
+    assert rounds_of_a_load(node, "spread") == 0
+    assert node("CONFIG", "SET", "keypact-gather-writes", 2).startswith("ERR")
+    assert node("CONFIG", "SET", "keypact-gather-writes", 1) == "OK"
+    wait_for(lambda: rounds_of_a_load(node, "spread") > 0, "a round")
+
+
+def test_a_node_can_start_without_gathering(make_cluster):
+    node = make_cluster(1, parameters="keypact-gather-writes=0").nodes[0]
+    assert node("CONFIG", "GET", "keypact-gather-writes") == [b"keypact-gather-writes", b"0"]
+
+
+def test_a_distant_region_ends_the_gathering_only_of_its_own_keyspaces(make_cluster):
+    node, *_ = nodes = make_cluster(4, init=("--regions", "us,us,us,eu"), simulated_rtt_ms=60).nodes
+    wait_for_regions(nodes)
+    placements = {"near": ("REGIONS", "us", "SURVIVE", "zone"), "far": ("REPLICAS", 4)}
+    for name, placement in placements.items():
+        assert node("KEYSPACE", "CREATE", name, "PARTITIONS", 3, "HOME", "us", *placement) == "OK"
+        for key in range(20):
+            wait_for(lambda name=name, key=key: node("SET", f"{name}:{key:012}", 0) == "OK", "a leader")
+    # The far keyspace commits as quickly as the near one, so only the recorded distance ends its rounds.
+    wait_for(lambda: all(rounds_of_a_load(node, "far") == 0 for _ in range(3)), "the distance to be recorded", 60)
+    wait_for(lambda: rounds_of_a_load(node, "near") > 0, "a round")
+    assert rounds_of_a_load(node, "far") == 0

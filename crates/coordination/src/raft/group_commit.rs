@@ -23,6 +23,8 @@ const UNITS_PER_SKIP: u64 = 4;
 /// The leader's prediction of the next batch of entries, with its backoff state.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
+    /// The host has turned it off.
+    is_off: bool,
     /// New entries wait until the log reaches this index; 0 if no wait is active.
     until_index: u64,
     /// The number of entries expected.
@@ -36,10 +38,21 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
+    /// A change ends any wait, and forgets all measurements.
+    #[inline]
+    pub(super) fn switch(&mut self, is_on: bool) {
+        if self.is_off == is_on {
+            *self = GroupCommit { is_off: !is_on, ..GroupCommit::default() };
+        }
+    }
+
     /// Records that `entries` entries were committed together, and expects as many after `last_index`, unless
     /// backing off.
     pub(super) fn committed(&mut self, entries: u64, last_index: u64) {
         assert!(entries > 0 && entries <= last_index, "committed entries are in the log");
+        if self.is_off {
+            return;
+        }
         if self.overlaps() {
             // The rest of the awaited half may be among the clients that are answered only now.
             self.until_ns = None;
@@ -114,6 +127,21 @@ mod tests {
             None,
             "the batch size is capped"
         );
+    }
+
+    #[test]
+    fn nothing_waits_while_it_is_off() {
+        let mut group_commit = GroupCommit::default();
+        group_commit.committed(3, 5);
+        group_commit.switch(true);
+        assert!(group_commit.waits_until(6, 0, 1_000).is_some(), "it was on already");
+        group_commit.switch(false);
+        assert_eq!(group_commit.waits_until(6, 0, 1_000), None, "the wait has ended");
+        group_commit.committed(3, 8);
+        assert_eq!(group_commit.waits_until(9, 0, 1_000), None, "no wait begins");
+        group_commit.switch(true);
+        group_commit.committed(3, 11);
+        assert!(group_commit.waits_until(12, 0, 1_000).is_some());
     }
 
     #[test]

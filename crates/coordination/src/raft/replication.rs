@@ -609,6 +609,15 @@ impl Raft {
         matches!(&self.state, RoleState::Leader(leader) if leader.log_may_wait)
     }
 
+    /// Turns group commit on or off for the rest of this leader's term. It affects only when entries are sent.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_group_commit(&mut self, is_on: bool) {
+        if let RoleState::Leader(leader) = &mut self.state {
+            leader.group_commit.switch(is_on);
+        }
+    }
+
     /// The number of further proposals after which group commit sends the entries that it delays.
     #[doc(hidden)]
     #[must_use]

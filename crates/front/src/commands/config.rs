@@ -38,7 +38,7 @@ pub struct Config<'a> {
 type Numeric = (&'static str, i64, i64, fn(&Config<'_>) -> i64, fn(&mut Config<'_>, i64));
 
 #[rustfmt::skip]
-const NUMERIC: [Numeric; 14] = [
+const NUMERIC: [Numeric; 15] = [
     ("acllog-max-len", 0, 10_000,
         |it| it.access.log.capacity as i64, |it, n| it.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
@@ -53,6 +53,8 @@ const NUMERIC: [Numeric; 14] = [
         |it| it.setup.tunables.idle_timeout_seconds as i64, |it, n| it.setup.tunables.idle_timeout_seconds = n as u64),
     ("keypact-profile", 0, 1,
         |it| it.host.world.clients.profiler.is_on.into(), |it, n| it.host.world.clients.profiler.switch(n == 1, it.host.platform.now_ns())),
+    ("keypact-gather-writes", 0, 1,
+        |it| it.host.node.replicas().gathers_writes().into(), |it, n| it.host.node.set_gathers_writes(n == 1)),
     log_threshold::<SLOW>("commandlog-execution-slower-than"),
     log_threshold::<LARGE_REQUEST>("commandlog-request-larger-than"),
     log_threshold::<LARGE_REPLY>("commandlog-reply-larger-than"),

@@ -180,6 +180,9 @@ pub(super) const METRICS: &[Metric] = &[
         &|r| Value::histogram(&r.data_latency_us(), 1e-6)),
     histogram("batch_seconds", "Duration of one turn of the event loop",
         &|r| Value::histogram(&r.counters.batch_us, 1e-6)).info("eventloop_cycles"),
+    counter("write_rounds", "Rounds of gathered writes, including the overdue ones",
+        &|r| r.counters.complete_rounds + r.counters.overdue_rounds),
+    counter("write_rounds_overdue", "Rounds whose writes waited in vain for other clients", &|r| r.counters.overdue_rounds),
     histogram("batch_inputs", "Inputs per batch", &|r| Value::histogram(&r.counters.batch_inputs, 1.0)),
 
     // Memory

@@ -40,6 +40,9 @@ pub struct Counters {
     pub(crate) output_limit_disconnections: u64,
     /// Clients that were disconnected to keep the memory budget.
     pub(crate) evicted_clients: u64,
+    /// The waits for a round of writes that ended because it was complete, and because it was overdue.
+    pub complete_rounds: u64,
+    pub overdue_rounds: u64,
     pub(super) commands: u64,
     pub(super) error_replies: u64,
     pub(super) errors: SortedMap<String, u64>,

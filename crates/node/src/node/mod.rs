@@ -462,6 +462,12 @@ impl Node {
         self.shared.options.local_scans = is_local && !self.shared.options.gateway;
     }
 
+    /// Changes [`Replicas::gathers_writes`](replicas::Replicas::gathers_writes).
+    #[doc(hidden)]
+    pub fn set_gathers_writes(&mut self, is_on: bool) {
+        self.shared.pacing.is_gathering_off = !is_on;
+    }
+
     /// Figures for transactions across partitions. O(local groups + prepared transactions).
     pub fn transaction_stats(&self) -> TransactionStats {
         self.transactions.stats(

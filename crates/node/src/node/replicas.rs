@@ -60,13 +60,27 @@ impl Replicas<'_> {
         let catalog = &self.shared.catalog;
         let is_script = !write.spec().is_write();
         let groups = catalog.routes().keyspace_groups(database, write.keys().next().unwrap_or_default());
-        let is_replicated_by_raft = |group: &GroupDescriptor| {
-            group.policy.replication == Replication::Raft && group.replicas.len() > 1
+        // The partitions of a keyspace have the same policy, so one stands for all.
+        let has_short_commits = |group: &GroupDescriptor| {
+            group.policy.replication == Replication::Raft && group.replicas.len() > 1 && self.is_close(group)
         };
         (is_script || groups.len() > 1)
-            && groups.first().and_then(|first| catalog.group(*first)).is_some_and(is_replicated_by_raft)
-            // Between regions, nobody should wait for the slowest commit.
-            && catalog.distances().longest_ms() == 0
+            && self.gathers_writes()
+            && groups.first().and_then(|first| catalog.group(*first)).is_some_and(has_short_commits)
+    }
+
+    /// Whether all of the group's members are close to this node. Nobody should wait for a commit in a distant region.
+    #[inline]
+    fn is_close(self, group: &GroupDescriptor) -> bool {
+        self.shared.catalog.distances().longest_ms() == 0
+            || group.replicas.iter().all(|replica| self.shared.peers.distance_ms(replica.node) == 0)
+    }
+
+    /// Whether writes may wait for those of other clients, at the front end and in Raft's group commit.
+    #[must_use]
+    #[inline]
+    pub fn gathers_writes(self) -> bool {
+        !self.shared.pacing.is_gathering_off
     }
 
     /// How often all phases of a replica's flush have run since the start.

@@ -45,6 +45,8 @@ impl Follower {
 
 #[derive(Debug, Default)]
 pub struct Pacing {
+    /// An operator has turned off the waits of writes for those of other clients.
+    pub is_gathering_off: bool,
     period_end_ns: u64,
     /// The first groups that have had entries to send in this period.
     busy: SmallVec<[GroupId; BUSY_GROUPS]>,
@@ -68,6 +70,7 @@ impl Pacing {
 
     /// Chooses the pacing for the next flush of a leader that has entries to send.
     pub fn apply(&mut self, group: GroupId, raft: &mut Raft, now_ns: u64) {
+        raft.set_group_commit(!self.is_gathering_off);
         if self.count_busy(group, now_ns) {
             raft.share_pacing(|node, acknowledgement_ns| self.rate(node, acknowledgement_ns));
         } else {

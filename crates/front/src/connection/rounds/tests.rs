@@ -85,6 +85,8 @@ fn writes_wait_until_every_client_of_the_round_has_sent_a_command() {
     assert_eq!(dispatcher.send(6..8, READ), 2, "a read never waits");
     assert_eq!(dispatcher.send(8..10, WRITE), 8);
     assert_eq!((dispatcher.rounds.missing_count(), dispatcher.rounds.wake_at_ns()), (None, u64::MAX));
+    let counters = &dispatcher.clients.statistics.counters;
+    assert_eq!((counters.complete_rounds, counters.overdue_rounds), (1, 0));
 }
 
 #[test]
@@ -130,4 +132,5 @@ fn each_miss_ends_the_wait_and_lengthens_the_pause() {
         dispatcher.answer_all();
         dispatcher.wait(1);
     }
+    assert_eq!(dispatcher.clients.statistics.counters.overdue_rounds, 3);
 }
