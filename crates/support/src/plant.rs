@@ -154,6 +154,7 @@ bugs! {
     (ReservationLeaks, "reservation-leaks", "swarm", "the memory of a job that was undone never returns to the account"),
     (WaiterKeepsReservation, "waiter-keeps-reservation", "swarm", "a job that was undone keeps its memory while it waits for more"),
     (RedirectKeepsDatabase, "redirect-keeps-database", "swarm", "a script that has selected another database is sent to the connection's own again, and runs there"),
+    (RoundStrandsClient, "round-strands-client", "swarm", "a round of writes that is overdue forgets the last client that has joined it"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -11,6 +11,7 @@ use keypact_coordination::internal::BatchBackoff;
 use keypact_data::table::{self, Spec};
 use keypact_data::{Command, Flags};
 use keypact_node::SessionId;
+use keypact_node::internal::NodeBug;
 
 use super::registry::Clients;
 use super::{Connection, Phase};
@@ -135,8 +136,13 @@ impl Rounds {
         let is_complete =
             self.awaited == 0 || self.held.len() >= CONNECTIONS_MAX || self.held_bytes >= BYTES_MAX;
         if is_complete {
+            clients.statistics.counters.complete_rounds += 1;
             self.backoff.on_complete_batch();
         } else if clients.now_ns >= wait.deadline_ns() {
+            clients.statistics.counters.overdue_rounds += 1;
+            if NodeBug::RoundStrandsClient.is_planted() {
+                self.held.pop();
+            }
             let pause_ns = self.backoff.on_miss();
             self.paused_until_ns = clients.now_ns + pause_ns;
             self.epoch += 1;

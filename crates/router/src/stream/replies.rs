@@ -1,7 +1,7 @@
 //! How a stream's commands end: with a reply, with a refusal that sends them elsewhere, or with an unknown outcome.
 
-use keypact_data::internal::prefetch;
 use keypact_data::entry;
+use keypact_data::internal::prefetch;
 use keypact_protocol::NodeId;
 use keypact_shared::env::completion::Ending;
 use keypact_shared::errors;

@@ -10,9 +10,9 @@ use smallvec::SmallVec;
 
 use super::replies::Replies;
 use super::{OVERTAKEN, READ_LOST, REPLY_LOST, Sequence};
-use crate::{Command, prefetch};
 use crate::commands::internal::LOOK_UP;
 use crate::containers::{Item, packed, u64_at};
+use crate::{Command, prefetch};
 
 /// A write's reply of this size is always kept.
 const SMALL_REPLY_BYTES: usize = 256;
@@ -146,7 +146,8 @@ impl Table {
     #[inline]
     pub(crate) fn prefetch(&self, ids: impl Iterator<Item = u64>) {
         let candidates = ids.filter_map(|id| self.streams.iter_hash(hash(id)).next());
-        let streams: SmallVec<[&Stream; 16]> = candidates.inspect(|stream| prefetch::value(*stream)).collect();
+        let streams: SmallVec<[&Stream; 16]> =
+            candidates.inspect(|stream| prefetch::value(*stream)).collect();
         for stream in streams {
             stream.writes.prefetch();
         }

@@ -31,6 +31,9 @@ use super::process::NodeRequest;
 pub(crate) const COUNTERS: [&str; 4] =
     ["request-split", "reply-split", "client-handed-over", "connection-drained"];
 
+/// Those of the rounds of writes that were complete, and that were overdue.
+pub(crate) const ROUND_COUNTERS: [&str; 2] = ["round-complete", "round-overdue"];
+
 /// Work that is left after this many batches waits for the next step, so that other inputs can come in between.
 const BATCHES_PER_STEP: usize = 2;
 /// The time until that step, and until the rest of a split transfer.
@@ -189,5 +192,9 @@ impl Engine for FrontEngine {
 
     fn count(&self, counters: &mut Counters) {
         counters.merge(&self.connections.coverage);
+        let [complete, overdue] = ROUND_COUNTERS;
+        let figures = &self.front.host.world.clients.statistics.counters;
+        counters.add(complete, figures.complete_rounds);
+        counters.add(overdue, figures.overdue_rounds);
     }
 }

@@ -18,6 +18,7 @@ mod model;
 mod pauses;
 mod power;
 mod resources;
+mod rounds;
 mod sessions;
 
 use keypact_simulator::{Random, Swarm};
@@ -63,7 +64,7 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 10] = [
+const LATER_THEMES: [(&dyn Theme, u32, u64); 11] = [
     (&builds::SlowBuilds, 40_000, 3_168),
     (&hosts::SharedHosts, 25_000, 3),
     (&cores::Cores, 20_000, 21),
@@ -74,6 +75,7 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 10] = [
     (&resources::ScarceResources, 30_000, 158),
     (&listings::Listings, 15_000, 212),
     (&power::PowerFailures, 40_000, 167),
+    (&rounds::Rounds, 20_000, 199),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
