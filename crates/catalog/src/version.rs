@@ -242,6 +242,8 @@ features! {
     LinkedCheckpoints = 6,
     /// A node whose disk is full reports its free space.
     FreeSpaceReports = 6,
+    /// The questions and reports about the latency of clients say when the load is light.
+    LightLoadReports = 6,
 }
 
 impl Feature {

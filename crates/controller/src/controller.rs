@@ -15,6 +15,7 @@ use keypact_router::replica::StoppedEntry;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::{Notice, Outcome};
 use keypact_shared::ids::SessionId;
+use keypact_shared::resources::budgets::Load;
 
 use crate::commands::cluster::SlotMap;
 use crate::commands::{cluster, contract, followers, info, region_loss, reply, swap};
@@ -400,8 +401,10 @@ impl Controller {
             (Message::Comparison(comparison), _) => self.compare_catalogs(cx, from, comparison),
             (Message::AskSnapshotHead, _) => former_voter::answer(cx, from),
             (Message::SnapshotHead(head), _) => self.former_voter.take_head(cx, from, head),
-            (Message::AskLatency, _) => background::answer(cx, from),
-            (Message::Latency(report), _) => background::take_report(cx, report),
+            (Message::AskLatency, _) => background::answer(cx, from, Load::Heavy),
+            (Message::AskLatencyUnderLightLoad, _) => background::answer(cx, from, Load::Light),
+            (Message::Latency(report), _) => background::take_report(cx, report, Load::Heavy),
+            (Message::LatencyUnderLightLoad(report), _) => background::take_report(cx, report, Load::Light),
             (Message::Join { member, ticket }, _) => self.members.join(cx, member, ticket, false),
             (Message::JoinGateway { member, ticket }, _) => self.members.join(cx, member, ticket, true),
             (Message::EarlierPromise { term, age_ns, duration_ns }, _) => {

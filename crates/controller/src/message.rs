@@ -174,6 +174,10 @@ pub(crate) enum Message {
     Damaged(Inquiry),
     /// The answer of a member.
     Soundness(Inquiry, keypact_router::replica::Soundness),
+    /// [`Message::AskLatency`] from a node whose last reports all came from nodes under a light load.
+    AskLatencyUnderLightLoad,
+    /// [`Message::Latency`] from a node under a light load.
+    LatencyUnderLightLoad(LatencyReport),
 }
 
 /// From a damaged replica to the other members of this version of its group. Only one that has applied `index` answers.

@@ -7,6 +7,7 @@ use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 
+use crate::disk::checkpoint_thread;
 use crate::{Identity, Options, ServeError};
 
 /// All that [`crate::run`] must be told.
@@ -95,7 +96,7 @@ impl Default for Limits {
             frame_bytes: 64 << 20,
             handshake_ms: 2_000,
             handshakes: 64,
-            checkpoint_bytes_per_second: 64 << 20,
+            checkpoint_bytes_per_second: checkpoint_thread::DEFAULT_BYTES_PER_SECOND,
             segment_bytes: 64 << 20,
             log_bytes: 1 << 30,
         }

@@ -11,6 +11,7 @@ use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::resources::budgets::move_bytes_per_second;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 
 use super::Shared;
@@ -40,8 +41,9 @@ pub(super) struct Mover {
     calls: Vec<Call>,
     /// The catalog index at which nothing needed repair.
     checked_index: u64,
-    /// The bytes of the moves started so far are paid off at this time.
-    paid_ns: u64,
+    /// The time that the moves started so far still need at the configured rate, as of `repaid_ns`.
+    debt_ns: u64,
+    repaid_ns: u64,
 }
 
 impl Mover {
@@ -91,7 +93,17 @@ impl Mover {
         running.filter_map(|group| ending_of(group, cx.catalog(), shared)).take(MOVES_MAX).collect()
     }
 
+    /// Reduces the debt by the time that has passed, or by more while moves may exceed the configured rate.
+    fn repay(&mut self, cx: &mut Services<'_>) {
+        let load = cx.client_latency().cluster_load();
+        let speedup = move_bytes_per_second(cx.options(), load) / cx.options().move_bytes_per_second;
+        let elapsed_ns = cx.now_ns() - self.repaid_ns;
+        self.debt_ns = self.debt_ns.saturating_sub(elapsed_ns.saturating_mul(speedup));
+        self.repaid_ns = cx.now_ns();
+    }
+
     fn start(&mut self, cx: &mut Services<'_>, shared: &Shared) -> Option<Change> {
+        self.repay(cx);
         let catalog = cx.catalog();
         let now_ns = cx.now_ns();
         let throttle = Throttle {
@@ -128,11 +140,10 @@ impl Mover {
             let can_receive = |node: &NodeId| {
                 (shared.nodes.is_alive(*node) || *id == DEFAULT || catalog.locations().is_edge(*node))
                     && receivers.iter().filter(|receiver| *receiver == node).count() < MOVES_PER_NODE_MAX
-                    && self.paid_ns <= now_ns + SECOND_NS / 10
+                    && self.debt_ns <= SECOND_NS / 10
             };
             if added.iter().all(can_receive) {
-                self.paid_ns =
-                    self.paid_ns.max(now_ns).saturating_add(copy_ns(*id).saturating_mul(added.len() as u64));
+                self.debt_ns = self.debt_ns.saturating_add(copy_ns(*id).saturating_mul(added.len() as u64));
                 receivers.extend(added);
                 starting.push((*id, nodes.clone()));
             }

@@ -11,6 +11,7 @@ use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::status::{Counters, GoneStatus, NodeStatus, Role, Status};
 use keypact_shared::ids::SessionId;
+use keypact_shared::resources::budgets;
 use keypact_shared::resources::memory::MemoryReport;
 use keypact_support::sorted::CompactSort;
 
@@ -217,6 +218,14 @@ impl Node {
             || self.shared.memory.needs_fast_disk()
             || self.plane.lifecycle.is_writing_manifest()
             || self.shared.is_leaving
+    }
+
+    /// The factor by which checkpoints and received snapshots may exceed the default write rate at present.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn transfer_speedup(&self) -> u64 {
+        budgets::transfer_speedup(self.shared.budgets.client_latency.cluster_load())
     }
 
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other

@@ -388,7 +388,9 @@ impl Checkpoints {
             return env.io.checkpoint_begin(core.group, checkpoint.stored_meta.clone());
         }
         let is_background = is_background(core, env);
-        checkpoint.is_paused = is_background && env.now_ns() < checkpoint.resume_ns;
+        // A move often begins with a checkpoint, whose rate depends on the load as that of the transfer does.
+        let is_moving = !env.shared.is_leaving && env.has_yielding_move(core.group, core.view.log_bytes);
+        checkpoint.is_paused = (is_background || is_moving) && env.now_ns() < checkpoint.resume_ns;
         checkpoint.has_begun = true;
         // This stays set if a job must produce the chunk, so that the job's return continues the checkpoint.
         checkpoint.is_awaited = !checkpoint.is_paused;
@@ -421,8 +423,10 @@ impl Checkpoints {
         checkpoint.is_finished = chunk.is_none();
         checkpoint.progress = progress;
         checkpoint.written_bytes += chunk.map_or(0, Bytes::len);
-        if let Some(chunk) = chunk.filter(|_| is_background) {
-            checkpoint.resume_ns = env.charge_background(Work::Chunk(chunk.len()));
+        match chunk.map(|chunk| Work::Chunk(chunk.len())) {
+            Some(work) if is_background => checkpoint.resume_ns = env.charge_background(work),
+            Some(work) if is_moving => checkpoint.resume_ns = env.observe_background(work),
+            _ => {}
         }
         match piece {
             Piece::Chunk(chunk) => env.io.checkpoint_chunk(core.group, chunk),

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ use tokio::sync::mpsc;
 /// A job that writes waits until the disk has this much space.
 const JOB_BYTES: u64 = 2 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
+/// The default of `checkpoint_bytes_per_second`.
+pub(crate) const DEFAULT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Bytes that may be written at once.
 const BURST_BYTES: u64 = 256 << 10;
 
@@ -53,6 +55,9 @@ pub(crate) struct CheckpointThread {
     reads: Arc<AtomicUsize>,
     /// See [`CheckpointThread::hurry`].
     hurries: Arc<AtomicBool>,
+    /// See [`CheckpointThread::speed_up`].
+    speedup: Arc<AtomicU64>,
+    has_default_rate: bool,
     is_rewriting: Arc<AtomicBool>,
     files: Arc<AtomicUsize>,
     /// Jobs that are queued or running.
@@ -77,6 +82,7 @@ impl CheckpointThread {
         let (jobs, queue) = channel();
         let reads = Arc::new(AtomicUsize::new(0));
         let hurries = Arc::new(AtomicBool::new(false));
+        let speedup = Arc::new(AtomicU64::new(1));
         let is_rewriting = Arc::new(AtomicBool::new(false));
         let files = Arc::new(AtomicUsize::new(0));
         let unfinished = Arc::new(AtomicUsize::new(0));
@@ -92,6 +98,7 @@ impl CheckpointThread {
             later: Vec::new(),
             reads: reads.clone(),
             hurries: hurries.clone(),
+            speedup: speedup.clone(),
             is_rewriting: is_rewriting.clone(),
             answers,
         };
@@ -101,6 +108,8 @@ impl CheckpointThread {
             jobs: Some(jobs),
             reads,
             hurries,
+            speedup,
+            has_default_rate: bytes_per_second == DEFAULT_BYTES_PER_SECOND,
             is_rewriting,
             files,
             unfinished,
@@ -137,6 +146,13 @@ impl CheckpointThread {
         self.hurries.store(hurries, Ordering::Relaxed);
     }
 
+    /// Lets writes exceed the default rate by this factor. A rate that the operator has chosen always holds.
+    pub(crate) fn speed_up(&self, factor: u64) {
+        if self.has_default_rate {
+            self.speedup.store(factor, Ordering::Relaxed);
+        }
+    }
+
     /// Asks for a chunk for a peer, unless too many such wait; whether it was asked for.
     pub(crate) fn read(&self, group: GroupId, to: NodeId, chunk: u32) -> bool {
         if self.reads.load(Ordering::Relaxed) >= READS {
@@ -169,6 +185,7 @@ struct Writer<D: Disk> {
     later: Vec<(Instant, Event)>,
     reads: Arc<AtomicUsize>,
     hurries: Arc<AtomicBool>,
+    speedup: Arc<AtomicU64>,
     is_rewriting: Arc<AtomicBool>,
     files: Arc<AtomicUsize>,
     unfinished: Arc<AtomicUsize>,
@@ -240,7 +257,7 @@ impl<D: Disk> Writer<D> {
         }
         let now = Instant::now();
         let now_ns = u64::try_from(now.duration_since(self.began).as_nanos()).unwrap_or(u64::MAX);
-        match self.rate.permit(now_ns, bytes as u64) {
+        match self.rate.permit(now_ns, bytes as u64 / self.speedup.load(Ordering::Relaxed)) {
             0 => self.answer(input),
             wait_ns => self.later.push((now + Duration::from_nanos(wait_ns), input)),
         }

@@ -70,6 +70,7 @@ impl Driver for Io {
 
     fn after_flush(&mut self, node: &Node, inbox: &mut Vec<Event>) {
         self.checkpoints.hurry(node.wants_checkpoint());
+        self.checkpoints.speed_up(node.transfer_speedup());
         inbox.append(&mut self.deferred);
         if let Some(step) = self.purge.take() {
             self.log.thread.purge(step);

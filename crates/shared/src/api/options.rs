@@ -50,7 +50,7 @@ pub struct NodeOptions {
     pub cpu_clock: Option<fn() -> u64>,
     /// Whether the driver keeps the catalog's log in an external store. Equal on all nodes, and fixed when the cluster is founded.
     pub external_catalog: bool,
-    /// The rate at which this node sends snapshots to replicas that are being added, all together.
+    /// The rate at which this node sends snapshots to replicas that are being added, all together. The default rises under a light load.
     pub move_bytes_per_second: u64,
     /// In a cluster with more groups than this, chain, leader-follower and gossip groups quiesce too, after twice that time.
     pub quiesce_all_above_groups: usize,
@@ -149,7 +149,7 @@ impl NodeOptions {
             slow_node_ms: 50,
             cpu_clock: None,
             external_catalog: false,
-            move_bytes_per_second: 50 << 20,
+            move_bytes_per_second: crate::resources::budgets::move_throttle::DEFAULT_BYTES_PER_SECOND,
             quiesce_all_above_groups: 100,
             location: Location::new("", ""),
             gateway: false,

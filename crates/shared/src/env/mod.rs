@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use keypact_catalog::Catalog;
 use keypact_catalog::Feature;
 use keypact_catalog::Followers;
+use keypact_catalog::PlacementState;
 use keypact_catalog::Roster;
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
@@ -288,26 +289,46 @@ impl Env<'_> {
         self.shared.budgets.background.charge(work, self.shared.options.background_cost_factor, self.context)
     }
 
+    /// Has the load measured during a step that draws on no allowance. Returns when its task may make the next.
+    pub fn observe_background(&mut self, work: Work) -> u64 {
+        self.shared.budgets.background.observe(work, self.shared.options.background_cost_factor, self.context)
+    }
+
     /// Reads a chunk of a checkpoint for a peer, at once unless its replica is joining or is a reader. The group's log has `log_bytes`.
     pub fn read_snapshot_chunk(&mut self, group: GroupId, read: SnapshotRead, log_bytes: usize) {
         if !move_throttle::is_throttled(group, read.to, &self.shared.catalog) {
             return self.io.checkpoint_read(group, read.to, read.chunk);
         }
-        let is_up = |node| node == self.id() || self.shared.peers.is_alive(node);
-        // The log is retained during the transfer. Before it is so long that writes are paced, a faster transfer serves clients better.
-        let yields = log_bytes < self.config().tail_limit_bytes / 4
-            && !self.shared.memory.is_tight()
-            && move_throttle::is_optional(group, read.to, &self.shared.catalog, is_up);
+        let yields = self.may_move_yield(group, read.to, log_bytes);
         self.shared.budgets.moves.enqueue(group, read, yields, self.context.now_ns);
         self.release_throttled_reads();
     }
 
+    fn may_move_yield(&self, group: GroupId, to: NodeId, log_bytes: usize) -> bool {
+        let is_up = |node| node == self.id() || self.shared.peers.is_alive(node);
+        // The log is retained during the transfer. Before it is so long that writes are paced, a faster transfer serves clients better.
+        log_bytes < self.config().tail_limit_bytes / 4
+            && !self.shared.memory.is_tight()
+            && move_throttle::is_optional(group, to, &self.shared.catalog, is_up)
+    }
+
+    /// Whether a replica is joining the group in a move that yields to clients. The group's log has `log_bytes`.
+    pub fn has_yielding_move(&self, group: GroupId, log_bytes: usize) -> bool {
+        let mut placements = self.shared.catalog.group(group).into_iter().flat_map(|group| &group.replicas);
+        placements.any(|placement| {
+            placement.state == PlacementState::Joining
+                && self.may_move_yield(group, placement.node, log_bytes)
+        })
+    }
+
     pub fn release_throttled_reads(&mut self) {
-        let Shared { budgets: Budgets { moves, background, .. }, options, timers, .. } = &mut *self.shared;
+        let Shared { budgets, options, timers, .. } = &mut *self.shared;
+        let Budgets { moves, background, client_latency, .. } = budgets;
+        let bytes_per_second = move_throttle::move_bytes_per_second(options, client_latency.cluster_load());
         let factor = options.background_cost_factor;
         let now = self.context;
         let charge = &mut || background.charge(Work::Chunk(CHUNK_BYTES), factor, now);
-        moves.release(options.move_bytes_per_second, now.now_ns, charge, timers, self.io);
+        moves.release(bytes_per_second, now.now_ns, charge, timers, self.io);
     }
 
     /// Frees the next part of the relocations' dropped sources. No limit counts their memory, so they must not keep what others may use.

@@ -10,7 +10,7 @@ use keypact_protocol::Context;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
-use super::client_latency::{LatencyReport, remaining_quiet_ms};
+use super::client_latency::{LatencyReport, Load, remaining_quiet_ms};
 
 /// The share, in thousandths, while there are clients. It begins at the minimum, so that no queue distorts the first baseline.
 const SHARE_MIN: u64 = 40;
@@ -21,6 +21,8 @@ const UNJUDGED_SHARE_MAX: u64 = 250;
 const FEW_COMMANDS: u64 = 16;
 /// The share shrinks if more than this fraction of the reads or of the writes were slow.
 const SLOW_DIVISOR: u64 = 64;
+/// The share grows by itself divided by this. Under a light load, each review without a delay halves the divisor.
+const GROWTH_DIVISOR_MAX: u64 = 8;
 /// How often the nodes are asked for their reports.
 const REVIEW_NS: u64 = 200 * MS;
 /// A report of clients holds until the next should have arrived.
@@ -83,6 +85,11 @@ struct Activity {
     /// The cost of the steps, and the sum of the reports, since the last review.
     spent_ns: u64,
     reported: LatencyReport,
+    /// The sum of those reports that came from nodes under a heavy load, if any did.
+    reported_heavy: Option<LatencyReport>,
+    /// The load of the busiest node at the last review.
+    load: Load,
+    growth_divisor: u64,
     clients_until_ns: u64,
     ask_ns: u64,
     is_review_due: bool,
@@ -98,28 +105,49 @@ impl Activity {
             paid_ns: now_ns,
             spent_ns: 0,
             reported: LatencyReport::default(),
+            reported_heavy: None,
+            load: Load::Heavy,
+            growth_divisor: 1,
             clients_until_ns: 0,
             ask_ns: 0,
             is_review_due: false,
         }
     }
 
+    fn note_step(&mut self, cost_ns: u64, now_ns: u64) {
+        self.stepped_ns = now_ns;
+        self.grace_ns = self.grace_ns.saturating_sub(cost_ns);
+    }
+
     /// The share settles where about one review in four finds clients delayed.
     fn review(&mut self, now_ns: u64) {
         let report = core::mem::take(&mut self.reported);
+        let heavy = self.reported_heavy.take();
         let spent_ns = core::mem::take(&mut self.spent_ns);
-        self.share = self.share.filter(|_| now_ns < self.clients_until_ns).map(|share| {
-            let is_delayed = (0..2).any(|kind| report.slow[kind] > report.judged[kind] / SLOW_DIVISOR);
-            let next = if is_delayed {
-                // Something else may limit the work to far less than its share.
-                share.min(2_000 * spent_ns / REVIEW_NS) * 7 / 10
-            } else if report.judged == [0; 2] && report.commands > FEW_COMMANDS {
-                (share + share / 8).min(UNJUDGED_SHARE_MAX)
-            } else {
-                share + share / 8
-            };
-            next.clamp(SHARE_MIN, SHARE_MAX)
-        });
+        self.load = if heavy.is_some() { Load::Heavy } else { Load::Light };
+        self.share.take_if(|_| now_ns >= self.clients_until_ns);
+        let Some(share) = self.share else { return };
+        let is_delayed = (0..2).any(|kind| report.slow[kind] > report.judged[kind] / SLOW_DIVISOR);
+        let next = if is_delayed {
+            self.growth_divisor = GROWTH_DIVISOR_MAX;
+            // Something else may limit the work to far less than its share.
+            share.min(2_000 * spent_ns / REVIEW_NS) * 7 / 10
+        } else if let Some(heavy) = heavy {
+            // Busy clients that get no reply for a whole review look idle, which must not double the share.
+            if heavy.commands > 0 {
+                self.growth_divisor = GROWTH_DIVISOR_MAX;
+            }
+            let is_unjudged = heavy.judged == [0; 2] && heavy.commands > FEW_COMMANDS;
+            let most = if is_unjudged { UNJUDGED_SHARE_MAX } else { SHARE_MAX };
+            // A share that nothing has used has not been shown to be harmless.
+            let growth = if spent_ns > 0 { share / GROWTH_DIVISOR_MAX } else { 0 };
+            (share + growth).min(most)
+        } else {
+            let growth = share / self.growth_divisor;
+            self.growth_divisor = self.growth_divisor.div_ceil(2);
+            share + growth
+        };
+        self.share = Some(next.clamp(SHARE_MIN, SHARE_MAX));
     }
 }
 
@@ -135,8 +163,8 @@ impl BackgroundAllowance {
         let cost_ns = work.cost_ns().saturating_mul(factor).min(STEP_NS_MAX);
         let now_ns = now.now_ns;
         let activity = self.activity.get_or_insert_with(|| Activity::new(now_ns));
-        (activity.stepped_ns, activity.spent_ns) = (now_ns, activity.spent_ns.saturating_add(cost_ns));
-        activity.grace_ns = activity.grace_ns.saturating_sub(cost_ns);
+        activity.note_step(cost_ns, now_ns);
+        activity.spent_ns = activity.spent_ns.saturating_add(cost_ns);
         let Some(share) = activity.share.filter(|_| activity.grace_ns == 0) else { return now_ns };
         let paid_ns = activity.paid_ns.max(now_ns.saturating_sub(BURST_NS)) + cost_ns * 1_000 / share;
         let wall_ms = now.wall_ms.saturating_add(paid_ns.saturating_sub(now_ns) / MS);
@@ -150,6 +178,15 @@ impl BackgroundAllowance {
         activity.paid_ns = resume_ns.min(now_ns + WAIT_NS_MAX);
         self.pauses += u64::from(activity.paid_ns > now_ns);
         activity.paid_ns
+    }
+
+    /// Has the load measured during a step that is not charged, because a limit on its rate follows that load. Returns when its task may
+    /// make the next. Under a heavy load it waits for the end of the quiet period, so that it does not raise the baseline.
+    pub(crate) fn observe(&mut self, work: Work, factor: u64, now: Context) -> u64 {
+        let activity = self.activity.get_or_insert_with(|| Activity::new(now.now_ns));
+        activity.note_step(work.cost_ns().saturating_mul(factor), now.now_ns);
+        let waits = activity.load == Load::Heavy && self.is_yielding();
+        now.now_ns + if waits { remaining_quiet_ms(now.wall_ms) * MS } else { 0 }
     }
 
     fn share(&self) -> Option<u64> {
@@ -175,9 +212,17 @@ impl BackgroundAllowance {
         activity.is_review_due
     }
 
-    pub fn on_report(&mut self, report: LatencyReport, now_ns: u64) {
+    /// The load of the busiest node at the last review.
+    pub fn reviewed_load(&self) -> Load {
+        self.activity.as_ref().map_or(Load::Heavy, |activity| activity.load)
+    }
+
+    pub fn on_report(&mut self, report: LatencyReport, load: Load, now_ns: u64) {
         let Some(activity) = &mut self.activity else { return };
         activity.reported.add(report);
+        if load == Load::Heavy {
+            activity.reported_heavy.get_or_insert_default().add(report);
+        }
         if report.has_clients {
             activity.clients_until_ns = now_ns + REPORT_LASTS_NS;
             activity.share.get_or_insert(SHARE_MIN);
@@ -191,12 +236,26 @@ impl BackgroundAllowance {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use keypact_protocol::NodeId;
 
     use super::*;
     use crate::resources::budgets::ClientLatency;
 
     const STEP: Work = Work::Copy(25_000);
+
+    /// Does what the controller does in a cluster of one node.
+    fn tick(allowance: &mut BackgroundAllowance, clients: &mut ClientLatency, now_ns: u64) {
+        if !now_ns.is_multiple_of(50 * MS) {
+            return;
+        }
+        clients.tick(now_ns);
+        if allowance.tick(now_ns) {
+            let (report, load) = clients.report_to(NodeId(1), now_ns);
+            allowance.on_report(report, load, now_ns);
+        }
+    }
 
     /// Runs `tasks` for 30 s beside one write a millisecond. `latency_ms` maps the share that was used in the last 20 ms to the write's
     /// latency, or to `None` for no write. Returns the share that each task got in the last 10 s, and the writes' 99th percentile then.
@@ -225,15 +284,62 @@ mod tests {
                 clients.record(now.now_ns, true, answered);
                 latencies_ms.extend(is_counted.then_some(taken_ms));
             }
-            if now_ms % 50 == 0 {
-                clients.tick(now.now_ns);
-                if allowance.tick(now.now_ns) {
-                    allowance.on_report(clients.report_to(NodeId(1), now.now_ns), now.now_ns);
-                }
-            }
+            tick(&mut allowance, &mut clients, now.now_ns);
         }
         latencies_ms.sort_unstable();
         (spent_ns.iter().map(|ns| ns / (10 * MS)).collect(), latencies_ms[latencies_ms.len() * 99 / 100])
+    }
+
+    /// Runs one task for `seconds` beside `count` writers, which each pause for `pause_us` after a reply. A write takes 400 µs, and up to
+    /// `delay_us` more in proportion to the share that was used in the last 20 ms. Returns the task's mean share, and the writes a second.
+    fn run_closed_loop(seconds: u64, count: usize, pause_us: u64, delay_us: u64) -> (u64, u64) {
+        const STEP_US: u64 = 50;
+        let mut allowance = BackgroundAllowance::default();
+        let mut clients = ClientLatency::default();
+        let mut resume_ns = 0;
+        let mut steps_ns = VecDeque::new();
+        let mut spent_ns = 0;
+        let mut next_write_us = vec![0; count];
+        let mut writes = 0;
+        let at = |now_us: u64| Context { now_ns: now_us * 1_000, wall_ms: now_us / 1_000 };
+        for now_us in (1_000_000..(1 + seconds) * 1_000_000).step_by(STEP_US as usize) {
+            let now = at(now_us);
+            if resume_ns <= now.now_ns {
+                resume_ns = allowance.charge(STEP, 1, now).max(now.now_ns + STEP.cost_ns());
+                steps_ns.push_back(now.now_ns);
+                spent_ns += STEP.cost_ns();
+            }
+            steps_ns.pop_front_if(|step_ns| *step_ns + 20 * MS <= now.now_ns);
+            let taken_us = 400 + delay_us * steps_ns.len() as u64 * STEP.cost_ns() / (20 * MS);
+            for due_us in next_write_us.iter_mut().filter(|due_us| **due_us <= now_us) {
+                clients.record(now.now_ns, true, at(now_us + taken_us));
+                *due_us = now_us + taken_us + pause_us;
+                writes += 1;
+            }
+            tick(&mut allowance, &mut clients, now.now_ns);
+        }
+        (spent_ns / (seconds * MS), writes / seconds)
+    }
+
+    #[test]
+    fn a_short_delay_of_an_idle_client_does_not_slow_the_work() {
+        let (share, _) = run_closed_loop(4, 1, 1_000, 1_500);
+        assert!(share > 600, "{share}");
+    }
+
+    #[test]
+    fn the_same_delay_slows_the_work_beside_clients_that_wait_for_every_reply() {
+        for count in [1, 50] {
+            let (_, undisturbed) = run_closed_loop(1, count, 0, 0);
+            let (share, writes) = run_closed_loop(20, count, 0, 1_500);
+            assert!(share < 120 && writes > undisturbed * 7 / 10, "{share}, {writes} of {undisturbed}");
+        }
+    }
+
+    #[test]
+    fn a_long_delay_of_an_idle_client_slows_the_work() {
+        let (share, _) = run_closed_loop(20, 1, 10_000, 20_000);
+        assert!(share < 200, "{share}");
     }
 
     #[test]
@@ -256,6 +362,23 @@ mod tests {
     fn tasks_divide_the_minimum_although_clients_stay_delayed() {
         let (shares, _) = run(3, |used| Some(if used > 0 { 100 } else { 1 }));
         assert!(shares.iter().all(|share| (10..15).contains(share)), "{shares:?}");
+    }
+
+    #[test]
+    fn observed_work_waits_only_in_the_quiet_period_and_earns_no_share_under_a_heavy_load() {
+        for (load, expected) in [(Load::Heavy, (128 * MS, 4)), (Load::Light, (0, 100))] {
+            let mut allowance = BackgroundAllowance::default();
+            let report = LatencyReport { has_clients: true, ..LatencyReport::default() };
+            let mut longest_ns = 0;
+            for now_ms in 200..3_000 {
+                let now = Context { now_ns: now_ms * MS, wall_ms: now_ms };
+                longest_ns = longest_ns.max(allowance.observe(STEP, 1, now) - now.now_ns);
+                if now_ms % 50 == 0 && allowance.tick(now.now_ns) {
+                    allowance.on_report(report, load, now.now_ns);
+                }
+            }
+            assert_eq!((longest_ns, allowance.report().allowance_percent), expected, "{load:?}");
+        }
     }
 
     #[test]

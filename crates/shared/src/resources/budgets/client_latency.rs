@@ -3,6 +3,9 @@
 //! No setting states what latency is normal. All nodes pause their background work in the same *quiet period* of each second, by their
 //! wall clocks, and the commands that arrive then give the *baseline*. A latency that has another cause is part of the baseline, so it
 //! does not slow background work. LEDBAT++ and BBR measure their base delays in such pauses too.
+//!
+//! What a delay costs depends on the [`Load`]. Clients that mostly wait for replies lose throughput in proportion to it, however short it
+//! is. Clients that are mostly idle lose only the delay itself, so a short one does not count.
 
 use std::ops::Range;
 
@@ -27,6 +30,15 @@ const AGING_SAMPLES_MIN: u64 = 256;
 const SAMPLES_MIN: u64 = 8;
 /// The weight of a new sample. It is above 1 so that halving does not erase the rare latencies.
 const SAMPLE_WEIGHT: u64 = 16;
+/// Under a light load, a command is slow only if it exceeds the baseline's threshold by this much.
+const TOLERANCE_NS: u64 = 2 * MS;
+/// The load is light while the latencies of a node's commands add up to less than this part of the time. By Little's law, that part is
+/// the mean number of commands in flight, so one client that sends its commands back to back exceeds it.
+const LIGHT_PERCENT_MAX: u64 = 75;
+/// A command counts for at least this long in that sum, because the node cannot see its time in the sockets.
+const WAIT_NS_MIN: u64 = MS / 10;
+/// The news that the whole cluster's load is light holds until the next should have arrived.
+const LIGHT_LASTS_NS: u64 = 300 * MS;
 /// Latencies are clamped to these powers of two, in microseconds. Each power has four buckets.
 const EXPONENTS: Range<u32> = 8..24;
 const BUCKETS: usize = 4 * (EXPONENTS.end - EXPONENTS.start) as usize;
@@ -34,6 +46,15 @@ const BUCKETS: usize = 4 * (EXPONENTS.end - EXPONENTS.start) as usize;
 /// What remains of the quiet period at this wall time; 0 outside of it.
 pub(super) fn remaining_quiet_ms(wall_ms: u64) -> u64 {
     QUIET_MS.saturating_sub(wall_ms % CYCLE_MS)
+}
+
+/// How much of their time some clients spend waiting for replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Load {
+    /// They are mostly idle, or there are none.
+    Light,
+    /// Their throughput depends on the latency, or nothing is known of them.
+    Heavy,
 }
 
 /// What some clients have experienced since the previous report. Each array has reads first, and then writes.
@@ -58,6 +79,26 @@ impl LatencyReport {
 
     pub(super) fn add(&mut self, other: LatencyReport) {
         *self = self.combine(other, u64::saturating_add);
+    }
+}
+
+/// The counts since the measurement began. A report is the difference of two.
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    report: LatencyReport,
+    /// The reads and the writes that were slow by more than [`TOLERANCE_NS`].
+    noticeably_slow: [u64; 2],
+    waited_ns: u64,
+}
+
+impl Totals {
+    fn since(self, before: Totals, elapsed_ns: u64) -> (LatencyReport, Load) {
+        let report = self.report.combine(before.report, u64::saturating_sub);
+        if self.waited_ns - before.waited_ns > elapsed_ns / 100 * LIGHT_PERCENT_MAX {
+            return (report, Load::Heavy);
+        }
+        let slow = [0, 1].map(|kind| self.noticeably_slow[kind] - before.noticeably_slow[kind]);
+        (LatencyReport { slow, ..report }, Load::Light)
     }
 }
 
@@ -102,14 +143,16 @@ struct Measurement {
     /// Of reads and of writes.
     baselines: [Baseline; 2],
     aged_ns: u64,
-    total: LatencyReport,
-    /// When each node last asked, and the total at that time.
-    askers: SortedMap<NodeId, (u64, LatencyReport)>,
+    totals: Totals,
+    /// When each node last asked, and the totals at that time.
+    askers: SortedMap<NodeId, (u64, Totals)>,
 }
 
 impl Measurement {
     fn record(&mut self, latency_ns: u64, is_write: bool, wall_ms: u64) {
-        self.total.commands += 1;
+        let totals = &mut self.totals;
+        totals.report.commands += 1;
+        totals.waited_ns = totals.waited_ns.saturating_add(latency_ns.max(WAIT_NS_MIN));
         // A read that is answered in the turn of its arrival has waited only in its socket, where the node cannot see it.
         if latency_ns == 0 {
             return;
@@ -120,8 +163,9 @@ impl Measurement {
         if BASELINE_MS.contains(&phase_ms) {
             baseline.record(latency_ns);
         } else if let Some(threshold_ns) = baseline.threshold_ns {
-            self.total.judged[kind] += 1;
-            self.total.slow[kind] += u64::from(latency_ns > threshold_ns);
+            totals.report.judged[kind] += 1;
+            totals.report.slow[kind] += u64::from(latency_ns > threshold_ns);
+            totals.noticeably_slow[kind] += u64::from(latency_ns > threshold_ns + TOLERANCE_NS);
         }
     }
 }
@@ -133,6 +177,8 @@ pub struct ClientLatency {
     answered_ns: u64,
     /// `None` while no node has background work.
     measurement: Option<Box<Measurement>>,
+    /// Until when the load counts as light at all nodes.
+    light_until_ns: Option<u64>,
 }
 
 impl ClientLatency {
@@ -146,19 +192,39 @@ impl ClientLatency {
     }
 
     /// What has happened since this node last asked. The first question begins the measurement.
-    pub fn report_to(&mut self, asker: NodeId, now_ns: u64) -> LatencyReport {
+    pub fn report_to(&mut self, asker: NodeId, now_ns: u64) -> (LatencyReport, Load) {
         let measurement = self.measurement.get_or_insert_with(|| {
-            let (total, askers) = Default::default();
-            Box::new(Measurement { baselines: [Baseline::EMPTY; 2], aged_ns: now_ns, total, askers })
+            Box::new(Measurement {
+                baselines: [Baseline::EMPTY; 2],
+                aged_ns: now_ns,
+                totals: Totals::default(),
+                askers: SortedMap::default(),
+            })
         });
-        let total = measurement.total;
-        let before = measurement.askers.insert(asker, (now_ns, total)).map_or(total, |(_, before)| before);
+        let totals = measurement.totals;
         let has_clients = self.answered_ns > 0 && now_ns < self.answered_ns + PRESENCE_NS;
-        LatencyReport { has_clients, ..total.combine(before, u64::saturating_sub) }
+        let (report, load) = match measurement.askers.insert(asker, (now_ns, totals)) {
+            Some((asked_ns, before)) => totals.since(before, now_ns.saturating_sub(asked_ns)),
+            None if has_clients => (LatencyReport::default(), Load::Heavy),
+            None => (LatencyReport::default(), Load::Light),
+        };
+        (LatencyReport { has_clients, ..report }, load)
+    }
+
+    /// A node with background work has found the load light at all nodes.
+    pub fn on_light_cluster(&mut self, now_ns: u64) {
+        self.light_until_ns = Some(now_ns + LIGHT_LASTS_NS);
+    }
+
+    /// The load of the busiest node. It is known only while some node has background work.
+    #[inline]
+    pub fn cluster_load(&self) -> Load {
+        if self.light_until_ns.is_some() { Load::Light } else { Load::Heavy }
     }
 
     /// Updates the baselines, or ends the measurement. Call it several times a second.
     pub fn tick(&mut self, now_ns: u64) {
+        self.light_until_ns.take_if(|until_ns| now_ns >= *until_ns);
         let Some(measurement) = &mut self.measurement else { return };
         let ages = now_ns >= measurement.aged_ns + AGING_NS;
         if ages {

@@ -11,10 +11,11 @@ use std::collections::VecDeque;
 pub use allowance::Allowance;
 pub use background::{BackgroundAllowance, Work};
 use bytes::Bytes;
-pub use client_latency::{ClientLatency, LatencyReport};
+pub use client_latency::{ClientLatency, LatencyReport, Load};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
+pub use move_throttle::{move_bytes_per_second, transfer_speedup};
 
 use crate::api::io::NodeIo;
 

@@ -8,13 +8,33 @@ use keypact_catalog::{Catalog, Placement, PlacementState};
 use keypact_protocol::{GroupId, NodeId, SnapshotRead};
 use keypact_support::units::MS;
 
-use super::CHUNK_BYTES;
 use super::background::WAIT_NS_MAX;
+use super::{CHUNK_BYTES, Load};
 use crate::api::io::NodeIo;
+use crate::api::options::NodeOptions;
 use crate::timers::{TimerKey, Timers};
 
 /// Unused bandwidth is kept for this long, which makes up for late timers.
 const BURST_NS: u64 = 20 * MS;
+/// The default of `move_bytes_per_second`.
+pub(crate) const DEFAULT_BYTES_PER_SECOND: u64 = 50 << 20;
+
+/// The factor by which a transfer may exceed the default rates of its sender and its receiver, which are meant for a busy cluster.
+#[inline]
+pub fn transfer_speedup(cluster_load: Load) -> u64 {
+    match cluster_load {
+        Load::Light => 4,
+        Load::Heavy => 1,
+    }
+}
+
+/// The limit on the rate of moves under this load. A rate that the operator has chosen always holds.
+pub fn move_bytes_per_second(options: &NodeOptions, cluster_load: Load) -> u64 {
+    match options.move_bytes_per_second {
+        DEFAULT_BYTES_PER_SECOND => DEFAULT_BYTES_PER_SECOND * transfer_speedup(cluster_load),
+        chosen => chosen,
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct MoveThrottle {
