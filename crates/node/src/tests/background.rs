@@ -33,8 +33,13 @@ struct Bench {
 }
 
 /// As on a busy node, a write usually finds a sync in progress.
-fn light_load(now_ms: u64) -> Option<String> {
+fn steady_load(now_ms: u64) -> Option<String> {
     now_ms.is_multiple_of(2).then(|| format!("SET k:live{} v", now_ms % 64))
+}
+
+/// The client waits for a reply for about a quarter of its time.
+fn light_load(now_ms: u64) -> Option<String> {
+    now_ms.is_multiple_of(25).then(|| String::from("SET k:live v"))
 }
 
 impl Bench {
@@ -129,7 +134,7 @@ impl Bench {
 #[test]
 fn a_change_at_most_doubles_the_latency_of_a_client() {
     let [(normal_ms, p99_ms, longest_ms), (_, unlimited_p99_ms, _)] = [1, FREE].map(|factor| {
-        let mut bench = Bench::new("", 16, factor, light_load);
+        let mut bench = Bench::new("", 16, factor, steady_load);
         let (normal_ms, _) = bench.take_latencies_ms();
         bench.call("KEYSPACE ALTER k PARTITIONS 4");
         // The copy is so short that the commands which its fence holds would reach the 99th percentile.
@@ -164,7 +169,7 @@ fn a_copy_catches_up_with_writers_that_exceed_its_allowance() {
 
 #[test]
 fn a_move_yields_but_a_repair_does_not() {
-    let mut bench = Bench::new("REPLICAS 1", 4, 1, light_load);
+    let mut bench = Bench::new("REPLICAS 1", 4, 1, steady_load);
     let from = bench.cluster.key_leader("k:0");
     bench.call("KEYSPACE ALTER k REPLICAS 2");
     let id = bench.cluster.group_of("k:0");
@@ -176,6 +181,21 @@ fn a_move_yields_but_a_repair_does_not() {
     assert_eq!(bench.pauses(), 0);
     bench.change(&format!("MOVE k 0 {from} {to}"));
     assert!(bench.pauses() > 0);
+}
+
+/// The client is at a node that neither sends nor receives, so both depend on the reports.
+#[test]
+fn a_move_speeds_up_only_while_the_load_is_light_at_all_nodes() {
+    let loads: [fn(u64) -> Option<String>; 2] = [light_load, steady_load];
+    let [(light_ms, light_speedups), (heavy_ms, heavy_speedups)] = loads.map(|load| {
+        let mut bench = Bench::new("REPLICAS 1", 16, 10, load);
+        let from = bench.cluster.key_leader("k:0");
+        let to = bench.client_node % 3 + 1;
+        let taken_ms = bench.change(&format!("MOVE k 0 {from} {to}"));
+        (taken_ms, [from, to].map(|node| bench.cluster.nodes[&node].transfer_speedup()))
+    });
+    assert_eq!((light_speedups, heavy_speedups), ([4, 4], [1, 1]));
+    assert!(3 * light_ms < 2 * heavy_ms, "{light_ms} ms and {heavy_ms} ms");
 }
 
 #[test]
@@ -197,7 +217,7 @@ fn backups_and_scans_yield_only_to_clients() {
             }
         }
     };
-    let loads: [fn(u64) -> Option<String>; 2] = [light_load, |_| None];
+    let loads: [fn(u64) -> Option<String>; 2] = [steady_load, |_| None];
     let [busy_ms, idle_ms] = loads.map(|load| {
         [backup, scan].map(|work| {
             let mut bench = Bench::new("FEED 1mb", 8, 1, load);
@@ -214,7 +234,7 @@ fn backups_and_scans_yield_only_to_clients() {
 /// The node is not the sender, so only the checkpoint draws on its allowance.
 #[test]
 fn the_checkpoints_of_targets_yield_and_finish() {
-    let mut bench = Bench::new("", 8, 1, light_load);
+    let mut bench = Bench::new("", 8, 1, steady_load);
     let source = bench.cluster.group_of("k:0");
     bench.call("KEYSPACE ALTER k REPLICATION chain");
     let target = |cluster: &Cluster| cluster.nodes[&1].catalog().groups().last().expect("it exists").id;
