@@ -244,6 +244,8 @@ features! {
     FreeSpaceReports = 6,
     /// The questions and reports about the latency of clients say when the load is light.
     LightLoadReports = 6,
+    /// The catalog's leader asks joining replicas how much data they have.
+    MoveProgress = 6,
 }
 
 impl Feature {

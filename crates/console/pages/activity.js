@@ -1,7 +1,7 @@
 // Moves, transactions in doubt, loss reports, topics and the event log.
 
 import { badge, card, html, keyspaceLink, loaded, nodeLabel, parameter, table, tabs } from "./dom.js";
-import { bytes, count, heading, moment, UNKNOWN } from "./format.js";
+import { bytes, count, duration, heading, moment, UNKNOWN } from "./format.js";
 import { read } from "./store.js";
 
 const COMMANDS_SHOWN = 5;
@@ -17,7 +17,7 @@ function isChange(row) {
 
 /** Nothing while no change runs. @param {Change[]} changes */
 export function changeCard(changes) {
-  const headings = ["Keyspace", "Change", "Phase", "Progress", "#Keys copied", "#Copied", "#Backlog", "New policy"];
+  const headings = ["Keyspace", "Change", "Phase", "Progress", "#Time left", "#Keys copied", "#Copied", "#Backlog", "New policy"];
   return changes.length > 0 && card("Changes", "keys are copied while clients are served", table("changes", headings, changes, (change) => [
     keyspaceLink(change.keyspace), change.automatic ? `automatic ${change.kind}` : change.kind,
     [
@@ -26,6 +26,7 @@ export function changeCard(changes) {
         .map((remark) => remark && html("div", {}, remark)),
     ],
     [html("progress", { max: 100, value: change.percent, "aria-label": `progress of ${change.keyspace}` }), ` ${change.percent}%`],
+    duration(change.remaining_seconds ?? undefined),
     count(change.keys_copied), bytes(change.bytes_copied), bytes(change.backlog_bytes), html("code", {}, change.policy),
   ], ""));
 }
@@ -37,11 +38,13 @@ export function changesCard() {
 }
 
 function moveCard() {
-  const headings = ["Keyspace", "#Partition", "State", "Add", "Remove", "Leader", "#To copy"];
-  return card("Moves", "", loaded(read("moves"), (moves) => table("moves", headings, moves.filter((move) => !isChange(move)), (move) => [
+  const headings = ["Keyspace", "#Partition", "State", "Add", "Remove", "Leader", "#To copy", "#Time left"];
+  const total = read("moves").value?.[0]?.total_remaining_seconds;
+  return card("Moves", total ? `about ${duration(total)} left in all` : "", loaded(read("moves"), (moves) => table("moves", headings, moves.filter((move) => !isChange(move)), (move) => [
     keyspaceLink(move.keyspace), move.partition, badge({ tone: move.state === "blocked" ? "bad" : "plain", label: move.state }),
     move.add.map((node) => nodeLabel(node)), move.remove.map((node) => nodeLabel(node)),
-    move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(move.bytes),
+    move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(move.bytes - (move.bytes_copied ?? 0)),
+    duration(move.remaining_seconds ?? undefined),
   ], "No replica is moving.")));
 }
 

@@ -81,11 +81,15 @@ interface KeyspaceInfo extends Keyspace {
   resident_bytes?: number | null; cold_keys?: number | null; hit_rate?: number | null; miss_latency_us?: number | null;
 }
 
-interface Move { keyspace: string; partition: number; add: number[]; remove: number[]; leader: number | null; bytes: number; state: string }
+/** A catalog leader of an earlier release reports no progress of a move, and no time remaining. */
+interface Move {
+  keyspace: string; partition: number; add: number[]; remove: number[]; leader: number | null; bytes: number; state: string;
+  bytes_copied?: number | null; remaining_seconds?: number | null; total_remaining_seconds?: number | null;
+}
 
 interface Change {
   keyspace: string; kind: string; automatic: boolean; phase: string; percent: number; keys_copied: number; bytes_copied: number;
-  backlog_bytes: number; writers_slowed: boolean; restarts: number; policy: string; obstacle: string | null;
+  backlog_bytes: number; writers_slowed: boolean; restarts: number; policy: string; obstacle: string | null; remaining_seconds?: number | null;
 }
 
 interface Loss { partition: number; epoch: number; node: number; count: string; entries: number; commands: string[][] }

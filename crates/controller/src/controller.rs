@@ -449,6 +449,13 @@ impl Controller {
                 let stops = stops.into_iter().map(|(entry, expiry)| StoppedEntry { expiry, ..entry });
                 self.surveys.take_stops(from, id, stops.collect());
             }
+            Message::AskHeldBytes(groups) => {
+                let sizes = groups.into_iter().filter_map(|id| Some((id, cx.held_bytes(GroupId(id))?)));
+                Message::HeldBytes(sizes.collect()).send(cx, from)
+            }
+            Message::HeldBytes(sizes) => {
+                self.leader.iter_mut().for_each(|leader| leader.held_bytes(from, &sizes))
+            }
             Message::Builds(report) => builds::take_report(cx, from, report),
             Message::StoppedAt { group, entry } => stops::answer(cx, from, GroupId(group), entry),
             Message::StrandedAt { group, index } => stops::answer_stranded(cx, from, GroupId(group), index),

@@ -21,6 +21,7 @@
 
 mod commands;
 mod controller;
+mod forecast;
 mod groups;
 mod leader;
 mod leases;

@@ -178,6 +178,10 @@ pub(crate) enum Message {
     AskLatencyUnderLightLoad,
     /// [`Message::Latency`] from a node under a light load.
     LatencyUnderLightLoad(LatencyReport),
+    /// From the catalog's leader to a node whose replicas of these groups are joining.
+    AskHeldBytes(Vec<u64>),
+    /// The answer: each group with the size of the data that its replica has so far.
+    HeldBytes(Vec<(u64, u64)>),
 }
 
 /// From a damaged replica to the other members of this version of its group. Only one that has applied `index` answers.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::{Value as Json, json};
 
-use super::keyspace::render::{items, rows, size};
+use super::keyspace::render::{items, rows, size, time_remaining};
 use super::node::Target;
 use crate::failure::Failure;
 use crate::input::duration;
@@ -24,6 +24,8 @@ Exit codes: 0 done; 1 refused, nothing has changed; 2 the cluster could not be r
 /// How often the cluster is asked to plan again.
 const ROUNDS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// While the same moves run, their progress is shown at this interval.
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Spread replicas and leaders evenly over the nodes
 #[derive(Args)]
@@ -102,22 +104,28 @@ impl MoveArgs {
     }
 
     fn follow(&self, remaining: &dyn Fn() -> Result<Vec<Json>, Failure>) -> Result<(), Failure> {
-        let (mut fewest, mut progressed, mut shown) = (usize::MAX, Instant::now(), String::new());
+        let mut fewest = usize::MAX;
+        let mut progressed = Instant::now();
+        let mut shown = String::new();
+        let mut shown_count = None;
+        let mut next_line = Instant::now();
         loop {
-            let state = match remaining() {
+            let (count, state) = match remaining() {
                 Ok(moves) if moves.is_empty() => return Ok(()),
                 Ok(moves) => {
                     if moves.len() < fewest {
                         (fewest, progressed) = (moves.len(), Instant::now());
                     }
-                    format!("remaining: {}", summary(&moves))
+                    (Some(moves.len()), format!("remaining: {}", summary(&moves)))
                 }
                 // An election or a restart does not stop the moves.
-                Err(failure) => failure.text,
+                Err(failure) => (None, failure.text),
             };
-            if state != shown {
+            if state != shown && (count != shown_count || Instant::now() >= next_line) {
                 note(format!("  {state}"));
                 shown = state;
+                shown_count = count;
+                next_line = Instant::now() + LINE_INTERVAL;
             }
             self.target.check_answering(
                 "the moves continue once the nodes run; repeat the command to follow them",
@@ -134,19 +142,33 @@ impl MoveArgs {
 
     pub(super) fn finish(&self, result: &str, plan: &[Json], text: &str) -> Result<(), Failure> {
         if self.target.json {
-            return self.target.say_json(&json!({ "result": result, "moves": plan, "bytes": bytes(plan) }));
+            return self
+                .target
+                .say_json(&json!({ "result": result, "moves": plan, "bytes": total(plan, "bytes") }));
         }
         say(text);
         Ok(())
     }
 }
 
-fn bytes(moves: &[Json]) -> u64 {
-    moves.iter().filter_map(|row| row["bytes"].as_u64()).fold(0, u64::saturating_add)
+/// The sum of a field over the rows that have it.
+fn total<'a>(moves: impl IntoIterator<Item = &'a Json>, field: &str) -> u64 {
+    moves.into_iter().filter_map(|row| row[field].as_u64()).fold(0, u64::saturating_add)
+}
+
+/// The longest estimate, if every row has one. The row of a keyspace's change has only its own.
+fn remaining_seconds(moves: &[Json]) -> Option<u64> {
+    let estimate =
+        |row: &Json| row.get("total_remaining_seconds").unwrap_or(&row["remaining_seconds"]).as_u64();
+    moves.iter().map(estimate).collect::<Option<Vec<u64>>>()?.into_iter().max()
 }
 
 fn summary(moves: &[Json]) -> String {
-    let text = format!("{}, {} to copy", counted(moves.len(), "move"), size(bytes(moves)));
+    // The `bytes` of a replica's move include what it has copied, and those of a change do not.
+    let copied_bytes = total(moves.iter().filter(|row| row["kind"] == "move"), "bytes_copied");
+    let left_bytes = total(moves, "bytes").saturating_sub(copied_bytes);
+    let mut text = format!("{}, {} to copy", counted(moves.len(), "move"), size(left_bytes));
+    text += &time_remaining(&remaining_seconds(moves).into());
     let mut blocked = moves.iter().filter(|row| row["state"] == "blocked");
     // A node of an earlier release names no obstacle.
     match blocked.next().map(|row| row["obstacle"].as_str().unwrap_or("a node is down")) {

@@ -616,7 +616,9 @@ fn queued_with(catalog: &Catalog, planned: Moves) -> SortedMap<GroupId, Vec<Node
 fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_leaders: bool) -> Vec<Value> {
     let catalog = cx.catalog();
     let queued = queued_with(catalog, planned);
+    let progress = &shared.move_progress;
     let mut rows = Vec::new();
+    let mut is_any_blocked = false;
     for keyspace in catalog.topology().keyspaces() {
         for (index, group) in keyspace.groups.iter().filter_map(|group| catalog.group(*group)).enumerate() {
             let transfer = shared.transfers.target(group.id);
@@ -643,7 +645,10 @@ fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_l
                 None if is_running => "running",
                 None => "queued",
             };
-            rows.push(map(vec![
+            is_any_blocked |= obstacle.is_some();
+            let remaining_seconds =
+                progress.remaining_seconds(group, &shared.nodes, cx.now_ns()).filter(|_| obstacle.is_none());
+            rows.push(vec![
                 ("keyspace", text(&keyspace.name)),
                 ("partition", integer(index)),
                 ("add", node_ids(added.iter().copied())),
@@ -653,10 +658,18 @@ fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_l
                 ("state", text(state)),
                 ("kind", text("move")),
                 ("obstacle", obstacle.map_or(Value::Null, text)),
-            ]));
+                ("bytes_copied", optional(progress.copied_bytes(group, &shared.nodes))),
+                ("remaining_seconds", optional(remaining_seconds)),
+            ]);
         }
     }
-    rows
+    // The estimate does not cover moves that are only being planned.
+    let is_covered = !is_any_blocked && queued == *catalog.topology().plan();
+    let overall_seconds = progress.overall_remaining_seconds(cx.now_ns()).filter(|_| is_covered);
+    for fields in &mut rows {
+        fields.push(("total_remaining_seconds", optional(overall_seconds)));
+    }
+    rows.into_iter().map(map).collect()
 }
 
 fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {

@@ -13,6 +13,7 @@ mod fencing;
 mod gateways;
 mod keyspaces;
 mod leases;
+mod move_progress;
 mod moves;
 mod nodes;
 mod operations;
@@ -36,6 +37,7 @@ use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
 use keyspaces::Keyspaces;
+use move_progress::MoveProgress;
 use moves::Mover;
 use nodes::Nodes;
 use operations::Operations;
@@ -66,6 +68,7 @@ struct Shared {
     roles: Roles,
     transfers: Transfers,
     board: Board,
+    move_progress: MoveProgress,
     headrooms: Headrooms,
     leases: leases::Leases,
     /// Whether the leader of the first partition of `default` should stay where it is.
@@ -149,6 +152,7 @@ impl Leader {
                 roles: Roles::new(elected_ns),
                 transfers: Transfers::default(),
                 board: Board::default(),
+                move_progress: MoveProgress::default(),
                 headrooms: Headrooms::default(),
                 leases: leases::Leases::new(cx),
                 keeps_default_leader,
@@ -201,6 +205,10 @@ impl Leader {
         self.relocations.record(from, reports);
     }
 
+    pub(crate) fn held_bytes(&mut self, from: NodeId, sizes: &[(u64, u64)]) {
+        self.shared.move_progress.record(from, sizes);
+    }
+
     pub(crate) fn round_trips(&mut self, from: NodeId, round_trips_ms: SortedMap<u64, u64>) {
         self.distances.report(from, round_trips_ms);
     }
@@ -243,6 +251,7 @@ impl Leader {
         self.shares.tick(cx, calls);
         roles.tick(cx, calls, inherited_until_ns);
         transfers.tick(cx, nodes, roles, *keeps_default_leader);
+        self.shared.move_progress.tick(cx, &self.shared.nodes);
         // A plan made now could overwrite one that an operator's request is committing.
         if !self.operations.is_changing_topology() {
             self.mover.tick(cx, &mut self.shared);
@@ -279,6 +288,7 @@ impl Leader {
         self.keyspaces.follow_catalog(cx);
         self.relocations.follow_catalog(cx);
         self.shared.board.forget_ended(cx);
+        self.shared.move_progress.follow_catalog(cx.catalog());
         self.mover.follow_catalog(cx);
         self.mover.restore_leaders(cx, &mut self.shared);
         if !self.bootstrap.is_empty() {

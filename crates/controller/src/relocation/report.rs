@@ -52,6 +52,14 @@ pub(crate) struct Progress {
     pub(crate) is_slowing: bool,
 }
 
+impl Progress {
+    /// An estimate of what the first pass has yet to copy, once it has come far enough for one.
+    pub(crate) fn unvisited_bytes(&self) -> Option<u64> {
+        let left = u64::from(1_000_u32.saturating_sub(self.permille));
+        self.bytes.saturating_mul(left).checked_div(self.permille.into())
+    }
+}
+
 pub(super) fn encode_version(version: &DotContext) -> Vec<u8> {
     let mut bytes = Vec::new();
     version.encode(&mut bytes);

@@ -67,6 +67,8 @@ pub struct ChangeStatus {
     pub policy: String,
     /// Why it cannot finish now.
     pub obstacle: Option<String>,
+    /// An estimate of the time until the copy has caught up. It is `None` in other phases, and while no rate is known.
+    pub remaining_seconds: Option<u64>,
 }
 
 impl ChangeStatus {
@@ -80,6 +82,8 @@ impl ChangeStatus {
             Phase::Switched(_) => "cleaning-up",
         };
         let is_switched = relocation.is_switched();
+        let obstacle = obstacle(view, relocation);
+        let is_copying = relocation.phase == Phase::Copying && obstacle.is_none();
         ChangeStatus {
             id: relocation.id,
             keyspace: relocation.subject.clone(),
@@ -93,7 +97,8 @@ impl ChangeStatus {
             slows_writers: total.is_slowing && !is_switched,
             restarts: relocation.restarts,
             policy: relocation.policy.to_string(),
-            obstacle: obstacle(view, relocation),
+            obstacle,
+            remaining_seconds: board.remaining_seconds(relocation, view.now_ns).filter(|_| is_copying),
         }
     }
 
@@ -112,6 +117,7 @@ impl ChangeStatus {
             ("restarts", integer(self.restarts)),
             ("policy", text(self.policy)),
             ("obstacle", self.obstacle.map_or(Value::Null, text)),
+            ("remaining_seconds", optional(self.remaining_seconds)),
         ]
     }
 }

@@ -167,6 +167,17 @@ impl Loader {
         }
     }
 
+    /// What [`Partition::memory_bytes`] would be with the entries so far. O(1).
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> u64 {
+        match &self.state {
+            LoadPhase::Head => 0,
+            LoadPhase::Entries { store, .. } | LoadPhase::Ended { store, .. } => {
+                store.contents.memory_bytes()
+            }
+        }
+    }
+
     /// Takes the next chunk. O(its length), and of values that end in it.
     ///
     /// # Errors

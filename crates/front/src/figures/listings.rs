@@ -217,7 +217,7 @@ pub(super) fn groups(r: &Readings<'_>, info: &mut InfoText<'_>) {
 
 pub(super) fn changes(r: &Readings<'_>, info: &mut InfoText<'_>) {
     for (index, change) in r.full.changes.iter().enumerate() {
-        let line = format!(
+        let mut line = format!(
             "keyspace={},kind={},phase={},percent={},keys_copied={},bytes_copied={},blocked={}",
             change.keyspace,
             change.kind,
@@ -227,6 +227,9 @@ pub(super) fn changes(r: &Readings<'_>, info: &mut InfoText<'_>) {
             change.bytes_copied,
             u8::from(change.obstacle.is_some())
         );
+        if let Some(seconds) = change.remaining_seconds {
+            line += &format!(",remaining_seconds={seconds}");
+        }
         info.put(&format!("change{index}"), &line);
     }
 }

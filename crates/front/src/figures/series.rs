@@ -53,6 +53,11 @@ pub(super) fn by_disk_keyspace(r: &Readings<'_>, count: fn(&ResidencyFigures) ->
 }
 
 pub(super) fn by_change(r: &Readings<'_>, count: fn(&ChangeStatus) -> u64) -> Value {
+    by_change_if_known(r, |change| Some(count(change)))
+}
+
+/// `None` leaves the keyspace's series out.
+pub(super) fn by_change_if_known(r: &Readings<'_>, count: impl Fn(&ChangeStatus) -> Option<u64>) -> Value {
     // A range keyspace can have several splits at once.
     let mut slowest: SortedMap<&str, &ChangeStatus> = SortedMap::new();
     for change in &r.full.changes {
@@ -61,7 +66,7 @@ pub(super) fn by_change(r: &Readings<'_>, count: fn(&ChangeStatus) -> u64) -> Va
             *known = change;
         }
     }
-    by("keyspace", slowest.into_iter().map(|(keyspace, change)| (keyspace, count(change))))
+    by("keyspace", slowest.into_iter().filter_map(|(keyspace, change)| Some((keyspace, count(change)?))))
 }
 
 /// `None` leaves the reader's series out.

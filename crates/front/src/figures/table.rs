@@ -7,7 +7,9 @@ use keypact_data::containment::contained_count;
 use keypact_node::internal::health::LimitUse;
 
 use super::row::{Metric, Value, counter, gauge, histogram};
-use super::series::{self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader};
+use super::series::{
+    self, by, by_change, by_change_if_known, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader,
+};
 use crate::cores::sheet::Merge::{Maximum, Same};
 use crate::disk::Level;
 
@@ -82,6 +84,8 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("change_percent", "Progress of the keyspace's least advanced change", &|r| by_change(r, |it| it.percent.into())),
     gauge("change_copied_bytes", "Bytes that it has copied", &|r| by_change(r, |it| it.bytes_copied)),
     gauge("change_backlog_bytes", "Writes that it has yet to copy", &|r| by_change(r, |it| it.backlog_bytes)),
+    gauge("change_remaining_seconds", "Estimated time until its copy has caught up; absent while that is unknown",
+        &|r| by_change_if_known(r, |it| it.remaining_seconds)),
     gauge("change_slows_writers", "1 while it slows writers to catch up", &|r| by_change(r, |it| it.slows_writers.into())),
     gauge("change_restarts", "Times that its copy has started over", &|r| by_change(r, |it| it.restarts.into())),
 

@@ -76,6 +76,7 @@ mod slow_nodes;
 mod swaps;
 mod temporary_indexes;
 mod time;
+mod time_remaining;
 mod topics;
 mod transactions;
 mod upgrades;

@@ -186,6 +186,15 @@ impl Snapshots {
         self.install.is_some()
     }
 
+    /// The size of the data that has been decoded from the snapshot in progress; 0 if there is none.
+    pub fn loaded_bytes(&self) -> u64 {
+        match &self.install {
+            Some(Install { loader: Some(StateLoader::Data(loader)), .. }) => loader.memory_bytes(),
+            Some(Install { loaded: Some(Loaded::Data(partition)), .. }) => partition.memory_bytes(),
+            _ => 0,
+        }
+    }
+
     /// For tests.
     pub fn abandoned_writes(&self) -> u32 {
         self.abandoned_writes

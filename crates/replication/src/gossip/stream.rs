@@ -327,6 +327,12 @@ impl<L: Replicated> Gossip<L> {
 
     /// The staged state of the repair that is being received.
     #[doc(hidden)]
+    pub fn staged(&self) -> Option<&L> {
+        self.streams.receiving.as_ref().map(|receiving| &receiving.staged)
+    }
+
+    /// The same, for changes.
+    #[doc(hidden)]
     pub fn staged_mut(&mut self) -> Option<&mut L> {
         self.streams.staged_mut()
     }

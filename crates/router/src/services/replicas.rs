@@ -156,6 +156,12 @@ impl Services<'_> {
         Some(self.local(group)?.report(self.env.shared, self.now_ns()))
     }
 
+    /// The size of the local replica's data, or of the copy that it is receiving if that is larger.
+    pub fn held_bytes(&self, group: GroupId) -> Option<u64> {
+        let Replica { core, storage, .. } = self.local(group)?;
+        Some(core.memory_bytes().max(core.staged_repair_bytes()?).max(storage.snapshots.loaded_bytes()))
+    }
+
     /// The local partitions that no other node leads.
     pub fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
         self.plane.groups.partitions_not_led_elsewhere()

@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 
-use super::render::{items, size};
+use super::render::{items, size, time_remaining};
 use super::{Named, dry_run};
 use crate::failure::Failure;
 use crate::output::{counted, note, say, say_json};
@@ -203,6 +203,7 @@ pub(crate) fn describe(change: &Json) -> String {
     if number("restarts") > 0 {
         text += &format!(", attempt {}", number("restarts") + 1);
     }
+    text += &time_remaining(&change["remaining_seconds"]);
     if let Some(obstacle) = change["obstacle"].as_str() {
         text += &format!("; blocked: {obstacle}");
     }

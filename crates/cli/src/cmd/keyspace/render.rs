@@ -55,6 +55,16 @@ pub(crate) fn size(bytes: u64) -> String {
     })
 }
 
+/// An estimate in seconds as the end of a line of progress. It is empty if there is none, as from a node of an earlier release.
+pub(crate) fn time_remaining(seconds: &Json) -> String {
+    match seconds.as_u64() {
+        None => String::new(),
+        Some(seconds @ ..120) => format!(", about {seconds} s left"),
+        Some(seconds @ ..7_200) => format!(", about {} min left", seconds / 60),
+        Some(seconds) => format!(", about {} h {} min left", seconds / 3_600, seconds % 3_600 / 60),
+    }
+}
+
 fn cell(name: &str, value: &Json) -> String {
     match (name, value, value.as_u64()) {
         ("feed" | "rate", _, Some(0)) => "-".to_owned(),
@@ -202,6 +212,12 @@ mod tests {
         assert!(info(&disk).contains("disk") && !info(&memory).contains("storage"));
         let list = keyspaces(&Json::from(vec![memory, disk]));
         assert!(list.contains("memory") && list.contains("disk"), "{list}");
+    }
+
+    #[test]
+    fn the_time_remaining_is_shown_only_if_it_is_known() {
+        let shown = [None, Some(119), Some(150), Some(10_000)].map(|seconds| time_remaining(&seconds.into()));
+        assert_eq!(shown, ["", ", about 119 s left", ", about 2 min left", ", about 2 h 46 min left"]);
     }
 
     #[test]

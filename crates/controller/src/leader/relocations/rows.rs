@@ -38,6 +38,7 @@ fn row(cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Value {
     let partition = keyspace.and_then(|keyspace| keyspace.groups.iter().position(|group| *group == first));
     let mut status = ChangeStatus::new(ClusterView::of(cx), &shared.board, relocation);
     status.obstacle = super::obstacle(cx, shared, relocation).or(status.obstacle);
+    status.remaining_seconds.take_if(|_| status.obstacle.is_some());
     let mut fields = vec![
         ("keyspace", text(&relocation.subject)),
         ("partition", integer(partition.unwrap_or(0))),
@@ -53,12 +54,10 @@ fn row(cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Value {
 
 /// An estimate of what is left to copy.
 fn remaining_bytes(shared: &Shared, relocation: &Relocation) -> u64 {
+    if relocation.is_switched() {
+        return 0;
+    }
     let total = shared.board.total(relocation);
-    let left = u64::from(1_000 - total.permille);
-    let unvisited = match total.permille {
-        _ if relocation.is_switched() => return 0,
-        0 => relocation.sources.iter().map(|source| shared.nodes.bytes(*source)).sum(),
-        walked => total.bytes.saturating_mul(left) / u64::from(walked),
-    };
-    unvisited.saturating_add(total.backlog_bytes)
+    let whole = || relocation.sources.iter().map(|source| shared.nodes.bytes(*source)).sum();
+    total.unvisited_bytes().unwrap_or_else(whole).saturating_add(total.backlog_bytes)
 }

@@ -63,6 +63,15 @@ fn merge_spooled(GossipState(store, spool): &mut GossipState, last: &Delta) {
 }
 
 impl GossipAdapter {
+    /// See [`Core::staged_repair_bytes`](crate::replica::Core::staged_repair_bytes).
+    pub(crate) fn staged_bytes(&self) -> Option<u64> {
+        match self.host.protocol().staged() {
+            None => Some(0),
+            Some(_) if self.work.is_changing() => None,
+            Some(GossipState(store, _)) => Some(store.memory_bytes() as u64),
+        }
+    }
+
     /// Merges the part of a repair that was left for a job, if there is one.
     pub(super) fn merge_in_job(&mut self, fx: &mut Effects<'_>) {
         if self.work.is_changing() || !self.host.protocol().is_being_repaired() {

@@ -319,6 +319,11 @@ impl Core {
         self.partition.memory_bytes().or_else(|| Some(self.adapter.own_state()?.bytes())).unwrap_or(0)
     }
 
+    /// The size of the copy into which a gossip replica receives a large repair. It is 0 if there is none, and unknown while a job has it.
+    pub fn staged_repair_bytes(&self) -> Option<u64> {
+        self.adapter.gossip().map_or(Some(0), |gossip| gossip.staged_bytes())
+    }
+
     /// The size of the records that the change feed retains.
     pub fn feed_bytes(&self) -> u64 {
         self.partition.feed_bytes().unwrap_or(0)
