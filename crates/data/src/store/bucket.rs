@@ -94,7 +94,7 @@ impl Bucket {
     #[inline]
     pub(super) fn prefetch(&self, tag: u32) -> u32 {
         let tag_at = |offset| self.slots.get(self.home(tag) + offset).map_or(0, Slot::tag);
-        tag_at(0) ^ tag_at(2) ^ tag_at(4)
+        tag_at(0) ^ tag_at(4)
     }
 
     /// The first entry with this tag.
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_growing_table_fills_each_size_class() {
-        let sizes = core::iter::successors(Some(600), |homes| Some(fill_size_class(homes + homes / 8)));
+        let sizes = core::iter::successors(Some(900), |homes| Some(fill_size_class(homes + homes / 8)));
         for (homes, kib) in sizes.skip(1).zip([20, 24, 28, 32, 40, 48, 56, 64]) {
             assert_eq!(homes + SPARE_SLOTS, (kib << 10) / size_of::<Slot>());
         }

@@ -15,7 +15,7 @@ use crate::containers::tree::Tree;
 use crate::disk::area::SPILL_BYTES_MIN;
 use crate::entry::relocation::suitability::may_exceed_gossip;
 
-/// What an entry counts besides its key and value. A small one takes about 40 bytes, but this decides where a logged eviction stops, so
+/// What an entry counts besides its key and value. A small one takes about 30 bytes, but this decides where a logged eviction stops, so
 /// it must equal the releases' figure.
 const ENTRY_BYTES: u64 = 96;
 /// What a deadline takes in its index.

@@ -1,4 +1,4 @@
-//! One entry of the key table: 24 bytes that point at the key, its typed value and its deadline.
+//! One entry of the key table: 16 bytes that point at the key, its typed value and its deadline.
 //!
 //! ```text
 //! small entry   [deadline] [key length] key value     one allocation, copied into replies and clones
@@ -16,6 +16,7 @@
 //! ```
 
 mod forms;
+mod payload;
 
 use core::sync::atomic::AtomicU32;
 use core::sync::atomic::Ordering::Relaxed;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::payload::Payload;
 use crate::containers::text::{PagedText, Text};
 use crate::values::Kind;
 use crate::values::collection::{Collection, Stored};
@@ -52,14 +54,8 @@ pub struct Slot {
     meta: AtomicU32,
 }
 
-const _: () = assert!(size_of::<Slot>() <= 24);
-
-#[derive(Clone)]
-enum Payload {
-    Small(Box<[u8]>),
-    /// `None` marks a vacant slot. A third variant would make every slot 8 bytes larger.
-    Large(Option<Arc<Large>>),
-}
+const _: () = assert!(size_of::<Slot>() == 16);
+const _: () = assert!(prefix_bytes(true, true) + SMALL_BYTES_MAX <= payload::LENGTH_MAX);
 
 #[derive(Clone)]
 struct Large {
@@ -89,8 +85,8 @@ fn code_of(kind: Kind) -> usize {
 
 /// The size of the optional parts before the key.
 #[inline]
-fn prefix_bytes(has_deadline: bool, has_long_key: bool) -> usize {
-    usize::from(has_deadline) * DEADLINE_BYTES + usize::from(has_long_key) * size_of::<u32>()
+const fn prefix_bytes(has_deadline: bool, has_long_key: bool) -> usize {
+    has_deadline as usize * DEADLINE_BYTES + has_long_key as usize * size_of::<u32>()
 }
 
 /// Loads the slots' allocations into the processor's cache, overlapping the misses.
@@ -105,7 +101,7 @@ pub(crate) fn prefetch(slots: &[&Slot]) {
 impl Slot {
     /// Its tag is the greatest, so that a probe stops at it.
     pub(super) fn vacant() -> Slot {
-        Slot { payload: Payload::Large(None), tag: u32::MAX, meta: 0.into() }
+        Slot { payload: Payload::vacant(), tag: u32::MAX, meta: 0.into() }
     }
 
     /// Copies key and value, since a slice of the command would keep its whole buffer alive.
@@ -133,8 +129,8 @@ impl Slot {
         data.extend_from_slice(key);
         parts.iter().for_each(|part| data.extend_from_slice(part));
         let payload = match is_small {
-            true => Payload::Small(data.into()),
-            false => Payload::Large(Some(Arc::new(Large { data: data.into(), deadline_ms, paged }))),
+            true => Payload::small(data.into()),
+            false => Payload::large(Arc::new(Large { data: data.into(), deadline_ms, paged })),
         };
         let meta = key_len.min(LONG_KEY) | deadline.map_or(0, |_| HAS_DEADLINE) | (code as u32) << KIND_SHIFT;
         Slot { payload, tag: 0, meta: meta.into() }
@@ -155,7 +151,7 @@ impl Slot {
         }
         let meta = key_len as u32 | (code_of(Kind::String) as u32) << KIND_SHIFT;
         Slot {
-            payload: Payload::Large(Some(Arc::new(Large { data, deadline_ms: 0, paged: None }))),
+            payload: Payload::large(Arc::new(Large { data, deadline_ms: 0, paged: None })),
             tag: 0,
             meta: meta.into(),
         }
@@ -209,13 +205,13 @@ impl Slot {
 
     #[inline]
     pub(crate) fn is_vacant(&self) -> bool {
-        matches!(self.payload, Payload::Large(None))
+        self.payload.is_vacant()
     }
 
     /// Whether its value is copied rather than shared.
     #[inline]
     pub fn is_small(&self) -> bool {
-        matches!(self.payload, Payload::Small(_))
+        self.payload.as_small().is_some()
     }
 
     #[inline]
@@ -258,9 +254,9 @@ impl Slot {
     #[inline(always)]
     fn parts(&self) -> (&[u8], &[u8]) {
         let meta = self.meta.load(Relaxed);
-        let data: &[u8] = match &self.payload {
-            Payload::Small(data) => &data[if meta & HAS_DEADLINE == 0 { 0 } else { DEADLINE_BYTES }..],
-            Payload::Large(large) => large.as_ref().map_or(&[], |large| &large.data),
+        let data: &[u8] = match self.payload.as_small() {
+            Some(data) => &data[if meta & HAS_DEADLINE == 0 { 0 } else { DEADLINE_BYTES }..],
+            None => self.payload.as_large().map_or(&[], |large| &large.data),
         };
         match (meta & LONG_KEY, data.split_first_chunk()) {
             (LONG_KEY, Some((length, rest))) => rest.split_at(u32::from_le_bytes(*length) as usize),
@@ -288,10 +284,10 @@ impl Slot {
     /// The whole string. A large one is shared, unless it is paged.
     #[inline]
     pub(crate) fn value(&self) -> Bytes {
-        match &self.payload {
-            Payload::Small(_) => Bytes::copy_from_slice(self.inline_value()),
-            Payload::Large(Some(large)) if large.paged.is_none() => large.data.slice_ref(self.inline_value()),
-            Payload::Large(_) => self.text().whole().into_owned().into(),
+        match self.payload.as_large() {
+            None => Bytes::copy_from_slice(self.inline_value()),
+            Some(large) if large.paged.is_none() => large.data.slice_ref(self.inline_value()),
+            Some(_) => self.text().whole().into_owned().into(),
         }
     }
 
@@ -320,13 +316,7 @@ impl Slot {
 
     #[inline]
     pub(crate) fn paged(&self) -> Option<&Paged> {
-        let Payload::Large(Some(large)) = &self.payload else { return None };
-        large.paged.as_deref()
-    }
-
-    fn large_mut(&mut self) -> Option<&mut Large> {
-        let Payload::Large(Some(large)) = &mut self.payload else { return None };
-        Some(Arc::make_mut(large))
+        self.payload.as_large()?.paged.as_deref()
     }
 
     /// A compact value is expanded for this, and stays so until [`Slot::compact`].
@@ -334,13 +324,12 @@ impl Slot {
         if self.is_stub() {
             *self = self.expanded().into_owned();
         }
-        self.large_mut()?.paged.as_mut().map(Arc::make_mut)
+        self.payload.large_mut()?.paged.as_mut().map(Arc::make_mut)
     }
 
     /// The paged value, if no other slot shares it.
     pub(super) fn into_paged(self) -> Option<Paged> {
-        let Payload::Large(large) = self.payload else { return None };
-        Arc::into_inner(Arc::into_inner(large?)?.paged?)
+        Arc::into_inner(Arc::into_inner(self.payload.into_large()?)?.paged?)
     }
 
     /// Overwrites part of an inline value: in place, unless a reply or snapshot shares it.
@@ -351,9 +340,9 @@ impl Slot {
             let start = data.len() - value_len + offset;
             data[start..start + bytes.len()].copy_from_slice(bytes);
         };
-        if let Payload::Small(data) = &mut self.payload {
+        if let Some(data) = self.payload.as_small_mut() {
             write(data);
-        } else if let Some(large) = self.large_mut() {
+        } else if let Some(large) = self.payload.large_mut() {
             let mut owned = bytes::BytesMut::from(core::mem::take(&mut large.data));
             write(&mut owned);
             large.data = owned.freeze();
@@ -363,10 +352,10 @@ impl Slot {
     /// Stamp time in milliseconds. A key without a deadline costs no access to its allocation.
     #[inline]
     pub(crate) fn deadline(&self) -> Option<u64> {
-        match &self.payload {
+        match self.payload.as_small() {
             _ if self.meta.load(Relaxed) & HAS_DEADLINE == 0 => None,
-            Payload::Small(data) => data.first_chunk().copied().map(u64::from_le_bytes),
-            Payload::Large(large) => large.as_ref().map(|large| large.deadline_ms),
+            Some(data) => data.first_chunk().copied().map(u64::from_le_bytes),
+            None => self.payload.as_large().map(|large| large.deadline_ms),
         }
     }
 
@@ -378,13 +367,13 @@ impl Slot {
         if old == deadline {
             return;
         }
-        if let Payload::Small(data) = &mut self.payload {
+        if let Some(data) = self.payload.as_small_mut() {
             match (old, deadline.map(u64::to_le_bytes)) {
                 (Some(_), Some(header)) => data[..DEADLINE_BYTES].copy_from_slice(&header),
-                (None, Some(header)) => *data = [&header[..], data].concat().into(),
-                (_, None) => *data = data[DEADLINE_BYTES..].into(),
+                (None, Some(header)) => self.payload = Payload::small([&header[..], data].concat().into()),
+                (_, None) => self.payload = Payload::small(data[DEADLINE_BYTES..].into()),
             }
-        } else if let Some(large) = self.large_mut() {
+        } else if let Some(large) = self.payload.large_mut() {
             large.deadline_ms = deadline.unwrap_or(0);
         }
         let meta = self.meta.get_mut();
@@ -477,7 +466,7 @@ impl Slot {
     /// [`Slot::payload_bytes`] and [`Slot::value_bytes`], if they are known without an access to the entry's allocation.
     #[inline]
     pub(super) fn small_bytes(&self) -> Option<(u64, u64)> {
-        let Payload::Small(data) = &self.payload else { return None };
+        let data = self.payload.as_small()?;
         let meta = self.meta.load(Relaxed);
         let bytes = (data.len() - prefix_bytes(meta & HAS_DEADLINE != 0, false)) as u64;
         let is_plain = meta & LONG_KEY != LONG_KEY && (meta >> KIND_SHIFT & KIND_MASK) as usize != STUB;

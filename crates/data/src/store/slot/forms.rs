@@ -157,11 +157,9 @@ impl Slot {
 
     /// Whether an entry still equals a clone of it. An entry that is shared with its clone is copied when it changes.
     pub(crate) fn is_unchanged_from(&self, clone: &Slot) -> bool {
-        match (&self.payload, &clone.payload) {
-            (Payload::Large(Some(own)), Payload::Large(Some(other))) => Arc::ptr_eq(own, other),
-            (Payload::Small(_), Payload::Small(_)) => {
-                self.kind_code() == clone.kind_code() && self.parts() == clone.parts()
-            }
+        match (self.payload.as_large(), clone.payload.as_large()) {
+            (Some(own), Some(other)) => core::ptr::eq(own, other),
+            (None, None) => self.kind_code() == clone.kind_code() && self.parts() == clone.parts(),
             _ => false,
         }
     }
@@ -169,29 +167,28 @@ impl Slot {
     /// Copies the entry into new allocations, unless more than `clones_max` clones share it. Returns the bytes that it has copied. Pages
     /// stay where they are.
     pub(crate) fn reallocate(&mut self, clones_max: usize) -> usize {
-        match &mut self.payload {
-            Payload::Small(data) => {
-                *data = Box::from(&**data);
-                data.len()
-            }
-            Payload::Large(Some(large))
-                if Arc::strong_count(large) <= 1 + clones_max && large.data.len() <= MOVED_BYTES_MAX =>
-            {
-                let paged = large.paged.as_ref().map(|paged| match &**paged {
-                    Paged::Collection(collection) => Arc::new(Paged::Collection(collection.clone())),
-                    Paged::Text(_) => Arc::clone(paged),
-                });
-                *large = Arc::new(Large { data: Bytes::copy_from_slice(&large.data), paged, ..**large });
-                large.data.len()
-            }
-            Payload::Large(_) => 0,
+        if let Some(bytes) = self.payload.as_small().map(<[u8]>::len) {
+            self.payload = self.payload.clone();
+            return bytes;
         }
+        let Some(large) = self.payload.as_large() else { return 0 };
+        let bytes = large.data.len();
+        if self.payload.owners() > Some(1 + clones_max) || bytes > MOVED_BYTES_MAX {
+            return 0;
+        }
+        let paged = large.paged.as_ref().map(|paged| match &**paged {
+            Paged::Collection(collection) => Arc::new(Paged::Collection(collection.clone())),
+            Paged::Text(_) => Arc::clone(paged),
+        });
+        let copy = Large { data: Bytes::copy_from_slice(&large.data), paged, ..*large };
+        self.payload = Payload::large(Arc::new(copy));
+        bytes
     }
 
     /// A paged collection that no other entry shares.
     pub(crate) fn unshared_collection(&mut self) -> Option<&mut Collection<'static>> {
-        let Payload::Large(Some(large)) = &mut self.payload else { return None };
-        let Paged::Collection(collection) = Arc::get_mut(Arc::get_mut(large)?.paged.as_mut()?)? else {
+        let large = self.payload.unshared_large()?;
+        let Paged::Collection(collection) = Arc::get_mut(large.paged.as_mut()?)? else {
             return None;
         };
         Some(collection)
