@@ -106,6 +106,12 @@ impl Partition {
         self.store.sequences.prefetch(commands.filter_map(Command::encoded_stream));
     }
 
+    /// [`Partition::look_ahead`] for encoded commands, which covers the keys and tokens of `ONCE` envelopes too.
+    #[doc(hidden)]
+    pub fn look_ahead_at_entries<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
+        self.store.prefetch_entries(entries);
+    }
+
     /// Takes note of an entry without a command: a no-op, or a tick that moves time on.
     ///
     /// # Panics

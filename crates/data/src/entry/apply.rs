@@ -2,11 +2,13 @@
 
 use keypact_protocol::Bug;
 use keypact_resp::Value;
+use smallvec::SmallVec;
 
 use crate::Command;
 use crate::command::context::Write;
 use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
-use crate::store::Store;
+use crate::entry::once;
+use crate::store::{PREFETCH, Store};
 
 /// Expired keys that one applied command removes on its way.
 pub(crate) const EXPIRED_PER_APPLY: usize = 16;
@@ -43,6 +45,23 @@ impl Store {
         }
         self.finish_entry();
         reply
+    }
+
+    /// Loads what these encoded commands will look up first into the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch_entries<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
+        let mut tokens: SmallVec<[&[u8]; PREFETCH]> = SmallVec::new();
+        let keys = entries.filter_map(|entry| {
+            Command::first_key(entry).or_else(|| {
+                let (token, key) = once::peek(entry)?;
+                tokens.push(token);
+                Some(key)
+            })
+        });
+        Store::prefetch(keys.map(|key| (self, key)));
+        if !tokens.is_empty() {
+            self.tokens.prefetch(&tokens);
+        }
     }
 
     pub(crate) fn skip(&mut self, index: u64, stamp_ms: u64) {

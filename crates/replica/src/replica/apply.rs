@@ -6,9 +6,9 @@
 //! Invariant: an entry is applied only after the reads that must see the state before it, and after the checkpoint that ends before it.
 
 use keypact_catalog::CATALOG;
+use keypact_data::Partition;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::Damage;
-use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::Env;
@@ -87,10 +87,11 @@ impl Replica {
                 Holding::Here(partition) => {
                     if count % LOOK_AHEAD == 0 && self.core.output.deliveries.len() > 1 {
                         let next = self.core.output.deliveries.iter().take(LOOK_AHEAD);
+                        let entries = next.map(|next| &next.command[..]);
                         if env.shared.has_many_groups() {
-                            partition.look_ahead_at_streams(next.clone().map(|next| &next.command[..]));
+                            partition.look_ahead_at_streams(entries.clone());
                         }
-                        partition.look_ahead(next.filter_map(|next| Command::first_key(&next.command)));
+                        partition.look_ahead_at_entries(entries);
                     }
                     let jobs = &mut env.shared.jobs;
                     if !jobs.admit_inline(entries::decoding_ns(delivery)) {

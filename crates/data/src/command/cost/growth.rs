@@ -33,6 +33,12 @@ impl Command {
     }
 }
 
+/// Whether an encoded command without the version 5 mark may outgrow its arguments, because it carries others or adds bookkeeping.
+fn may_grow_unmarked(encoded: &[u8]) -> bool {
+    let spec = Command::encoded_id(encoded).and_then(crate::table::by_id);
+    spec.is_some_and(|spec| spec.family() == Family::Internal || spec.bookkeeping.is_some())
+}
+
 fn growth_bytes(view: &View<'_>, command: &Command) -> usize {
     let arguments = command.arguments();
     let word = |at: usize| arguments.get(at).unwrap_or_default();
@@ -71,9 +77,9 @@ impl Estimates<'_> {
             };
         };
         let is_once = command.id() == GROWING_ONCE;
-        let inspected = parts.take(cost::PROBED);
-        let marked =
-            inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
+        let may_grow =
+            |part: &[u8]| Command::is_encoded_version_5(part) || (is_once && may_grow_unmarked(part));
+        let marked = parts.take(cost::PROBED).filter(|at| may_grow(argument(arguments, *at)));
         marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
     }
 

@@ -4,7 +4,6 @@ pub(crate) mod streams;
 pub(crate) mod table;
 pub(crate) mod token;
 
-use bytes::BytesMut;
 use keypact_resp::{Arguments, ErrorReply, Value, binary};
 use smallvec::SmallVec;
 
@@ -35,21 +34,23 @@ pub fn wrap(token: &Token, command: &Command) -> Command {
         true => GROWING_ONCE,
         false => ONCE,
     };
-    let (count, key_bytes) =
-        command.keys().fold((0u32, 0), |(count, bytes), key| (count + 1, bytes + key.len()));
+    let keys: SmallVec<[&[u8]; 1]> = match command.sole_key() {
+        Some(key) => SmallVec::from_buf([key]),
+        None => command.keys().collect(),
+    };
+    let key_bytes: usize = keys.iter().map(|key| key.len()).sum();
     let mut digits = itoa::Buffer::new();
-    let head = [&[], token.as_bytes(), digits.format(count).as_bytes()];
-    let mut buffer =
-        BytesMut::with_capacity(head[1].len() + head[2].len() + key_bytes + command.encoded_len());
+    let head = [&[], token.as_bytes(), digits.format(keys.len()).as_bytes()];
+    let mut buffer = Vec::with_capacity(head[1].len() + head[2].len() + key_bytes + command.encoded_len());
     let mut spans = SmallVec::new();
-    for part in head.into_iter().chain(command.keys()) {
+    for part in head.into_iter().chain(keys.iter().copied()) {
         spans.push((buffer.len() as u32, part.len() as u32));
         buffer.extend_from_slice(part);
     }
     let start = buffer.len();
-    command.encode(&mut buffer);
+    command.append_to(&mut buffer);
     spans.push((start as u32, (buffer.len() - start) as u32));
-    Command::internal_with(id, Arguments { buffer: buffer.freeze(), spans })
+    Command::internal_with(id, Arguments { buffer: buffer.into(), spans })
 }
 
 /// Whether [`wrap`] made the command.
@@ -74,6 +75,20 @@ pub fn is_resend(command: &Command) -> bool {
     }
 }
 
+/// The client's token and the first key of an encoded envelope, read from its bytes alone. O(1).
+#[inline]
+pub(crate) fn peek(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
+    if !matches!(Command::encoded_id(encoded)?, ONCE | GROWING_ONCE) {
+        return None;
+    }
+    // A client's envelope has at least one key.
+    Some((
+        Token::encoded_name(Command::encoded_argument(encoded, 1)?)?,
+        Command::encoded_argument(encoded, 3)?,
+    ))
+}
+
+#[inline]
 fn open(arguments: &Arguments) -> Option<(Token, Command)> {
     let command = Command::decode(arguments.slice(arguments.len() - 1)).ok()?;
     let is_valid = !is_wrapped(&command) && (entry::can_evaluate(&command) || script::is_call(&command));
@@ -114,7 +129,8 @@ pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     // Such a transaction has applied nothing, although it may have ended its watch.
     let is_refused_whole = refusal::is_refusal(&reply) && entry::whole::is_whole_batch(&command);
     if !is_refused_whole && is_final(&command, &reply, write.store.changed) {
-        store(write, &token, command.keys().next().unwrap_or_default(), &reply);
+        let key = command.sole_key().or_else(|| command.keys().next());
+        store(write, &token, key.unwrap_or_default(), &reply);
     }
     write.store.changed |= had_changed;
     Ok(reply)
@@ -259,4 +275,28 @@ pub(crate) fn segment_entries(segment: &[u8], clock_offset_ms: u64) -> impl Iter
         let token = Token::new(Kind::Absolute, [unix_ms, record.fingerprint, 0], record.name);
         record_entry(&token, Some(record.key), record.reply)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(line: &str) -> Command {
+        Command::from_parts(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+    }
+
+    #[test]
+    fn the_token_and_key_of_a_clients_envelope_are_read_from_its_bytes() {
+        let (token, _) = parse(&command("ONCE name")).unwrap();
+        for line in ["SET key value", "DEL key other"] {
+            let encoded = wrap(&token, &command(line)).to_bytes();
+            assert_eq!(peek(&encoded), Some((&b"name"[..], &b"key"[..])), "{line}");
+            assert_eq!(peek(&command(line).to_bytes()), None);
+            for length in 0..encoded.len() {
+                assert!(peek(&encoded[..length]).is_none_or(|found| Some(found) == peek(&encoded)));
+            }
+        }
+        let of_stream = Token::in_stream([1, 2, 3], 1, 1, 1_000, false);
+        assert_eq!(peek(&wrap(&of_stream, &command("LPOP key")).to_bytes()), None);
+    }
 }

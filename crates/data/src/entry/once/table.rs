@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
 use crate::containers::tree::Tree;
-use crate::store::KeyHasher;
 use crate::store::scope::Scope;
+use crate::store::{KeyHasher, PREFETCH};
 
 const HEADER_BYTES: usize = 27;
 /// What a record's index entry counts for.
@@ -57,14 +58,19 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        let mut header = [0; HEADER_BYTES];
+        let mut fields = &mut header[..];
+        fields.put_u64_le(self.deadline_ms);
+        fields.put_u8(self.granularity);
+        fields.put_u64_le(self.fingerprint);
+        fields.put_u16_le(self.name.len() as u16);
+        fields.put_u32_le(self.key.len() as u32);
+        fields.put_u32_le(self.reply.len() as u32);
         out.reserve(self.encoded_len());
-        out.put_u64_le(self.deadline_ms);
-        out.put_u8(self.granularity);
-        out.put_u64_le(self.fingerprint);
-        out.put_u16_le(self.name.len() as u16);
-        out.put_u32_le(self.key.len() as u32);
-        out.put_u32_le(self.reply.len() as u32);
-        [self.name, self.key, self.reply].iter().for_each(|part| out.extend_from_slice(part));
+        out.extend_from_slice(&header);
+        out.extend_from_slice(self.name);
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.reply);
     }
 
     pub(crate) fn with_deadline(self, deadline_ms: u64) -> Record<'a> {
@@ -148,6 +154,14 @@ impl Tokens {
         (usize::from(at.bucket) % SHARDS, at.tag)
     }
 
+    /// Loads these tokens' places in the index into the processor's cache. Hashing all of them first lets the misses overlap.
+    pub(crate) fn prefetch(&self, names: &[&[u8]]) {
+        let places: SmallVec<[_; PREFETCH]> = names.iter().map(|name| self.locate(name)).collect();
+        for (shard, tag) in places {
+            core::hint::black_box(self.index.get(shard).and_then(|shard| shard.find(hash(tag), |_| true)));
+        }
+    }
+
     /// The token's latest unexpired record whose key is in `scope`.
     pub(super) fn find(&self, name: &[u8], at_ms: u64, scope: &Scope) -> Option<Record<'_>> {
         if let Some(bytes) = self.trial.get(name) {
@@ -205,7 +219,9 @@ impl Tokens {
         let bytes = Arc::make_mut(&mut self.segments[segment as usize].bytes);
         let entry = IndexEntry { tag, segment, offset: bytes.len() as u32 };
         record.encode(bytes);
-        self.index.resize_with(SHARDS, HashTable::new);
+        if self.index.is_empty() {
+            self.index.resize_with(SHARDS, HashTable::new);
+        }
         self.index[shard].insert_unique(hash(tag), entry, |entry| hash(entry.tag));
         let size = (len + INDEX_BYTES) as u64;
         (group.records, group.bytes) = (group.records + 1, group.bytes + size);
@@ -254,19 +270,27 @@ impl Tokens {
             && let Some(segment) = self.expired.pop()
         {
             let freed = core::mem::take(&mut self.segments[segment as usize]);
-            for (offset, record) in records(&freed.bytes) {
-                let (shard, tag) = self.locate(record.name);
-                let entry = IndexEntry { tag, segment, offset: offset as u32 };
-                let found = self.index[shard].find_entry(hash(tag), |other| *other == entry);
-                assert!(found.map(|found| found.remove()).is_ok(), "every record is indexed");
-                count = count.saturating_sub(1);
-            }
+            count = count.saturating_sub(self.remove_from_index(segment, &freed.bytes));
             self.unused.push(segment);
             if self.unused.len() == self.segments.len() {
                 assert!(self.index.iter().all(HashTable::is_empty), "every index entry has a segment");
                 (self.unused, self.segments, self.index) = Default::default();
             }
         }
+    }
+
+    /// Returns the number of records in the segment. Hashing all of them first lets the cache misses of their removals overlap.
+    fn remove_from_index(&mut self, segment: u32, bytes: &[u8]) -> usize {
+        let mut entries = Vec::with_capacity(bytes.len().min(SEGMENT_BYTES) / HEADER_BYTES);
+        for (offset, record) in records(bytes) {
+            let (shard, tag) = self.locate(record.name);
+            entries.push((shard, IndexEntry { tag, segment, offset: offset as u32 }));
+        }
+        for (shard, entry) in &entries {
+            let found = self.index[*shard].find_entry(hash(entry.tag), |other| other == entry);
+            assert!(found.map(|found| found.remove()).is_ok(), "every record is indexed");
+        }
+        entries.len()
     }
 
     /// All records, as input for [`Tokens::load`]. O(segments).
@@ -288,5 +312,45 @@ impl Tokens {
             records(bytes).map(move |(offset, record)| ((deadline_ms, start + offset as u64), record))
         });
         all.skip_while(move |(cursor, _)| *cursor < from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Each step stores a token with a time to live and a reply of some size, lets time pass, and frees some records.
+        #[test]
+        fn the_table_agrees_with_a_map(
+            steps in prop::collection::vec((0..40u8, 1..600u64, 0..3usize, 0..40u64, 0..3usize), 1..200),
+        ) {
+            let mut table = Tokens::new(KeyHasher::new([0; 16]));
+            let mut model: BTreeMap<u8, (u64, Vec<u8>)> = BTreeMap::new();
+            let scope = Scope::default();
+            let mut now_ms = 1;
+            for (step, (name, ttl_ms, size_class, wait_ms, freed)) in steps.into_iter().enumerate() {
+                if model.get(&name).is_none_or(|(deadline_ms, _)| *deadline_ms <= now_ms) {
+                    let reply = vec![step as u8; [3, SEGMENT_BYTES / 5, SEGMENT_BYTES + 1][size_class]];
+                    let deadline_ms = now_ms + ttl_ms;
+                    let granularity = granularity(ttl_ms);
+                    table.insert(Record { deadline_ms, granularity, fingerprint: 0, name: &[name], key: b"k", reply: &reply });
+                    model.insert(name, (deadline_ms, reply));
+                }
+                now_ms += wait_ms;
+                table.expire(now_ms);
+                table.free(freed);
+                table.prefetch(&[&[name], b"absent"]);
+                for (name, (deadline_ms, reply)) in &model {
+                    let found = table.find(&[*name], now_ms, &scope).map(|record| record.reply);
+                    prop_assert_eq!(found, (now_ms < *deadline_ms).then_some(&reply[..]));
+                }
+            }
+            table.expire(u64::MAX);
+            table.free(usize::MAX);
+            prop_assert!(table.bytes == 0 && table.index.is_empty() && table.segments.is_empty());
+        }
     }
 }

@@ -7,7 +7,7 @@ use crate::arguments::{SYNTAX, argument, integer_at, is, require};
 use crate::commands::blocking;
 use crate::containers::{Joined, join, u64_at};
 use crate::entry::script;
-use crate::{Command, Family, Place};
+use crate::{Command, Family, Flags, Place};
 
 const MAX_NAME_BYTES: usize = 256;
 const DEFAULT_TTL_MS: u64 = 3_600_000;
@@ -38,6 +38,7 @@ const KINDS: [Kind; 4] = [Kind::Relative, Kind::Absolute, Kind::FirstSend, Kind:
 pub struct Token(Joined);
 
 impl Token {
+    #[inline]
     pub(super) fn new(kind: Kind, numbers: [u64; 3], name: &[u8]) -> Token {
         Token(join(&[&[kind as u8], numbers.map(u64::to_be_bytes).as_flattened(), name]))
     }
@@ -74,16 +75,26 @@ impl Token {
 
     /// Sets the table size from which a client's token is refused if it is new.
     #[must_use]
+    #[inline]
     pub fn with_table_limit(self, bytes: u64) -> Token {
         self.with(BOUND, bytes)
     }
 
+    #[inline]
     fn with(mut self, offset: usize, number: u64) -> Token {
         self.0[offset..][..8].copy_from_slice(&number.to_be_bytes());
         self
     }
 
+    /// The client's string in an encoded token, which is not checked. It is `None` for the token of a stream.
+    #[inline]
+    pub(super) fn encoded_name(bytes: &[u8]) -> Option<&[u8]> {
+        let kind = KINDS.get(usize::from(*bytes.first()?))?;
+        bytes.get(NAME..).filter(|_| matches!(kind, Kind::Relative | Kind::Absolute))
+    }
+
     /// Reads [`Token::to_bytes`].
+    #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Option<Token> {
         let is_valid =
             (NAME + 1..=NAME + MAX_NAME_BYTES).contains(&bytes.len()) && usize::from(bytes[0]) < KINDS.len();
@@ -137,31 +148,45 @@ impl Token {
 ///
 /// # Errors
 /// A bad token, expiry or command; `UNSUPPORTED` for a command that blocks or has no key.
+#[inline]
 pub fn parse(once: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
     let arguments = once.arguments();
-    let name = arguments.get(1).unwrap_or_default();
-    require((1..=MAX_NAME_BYTES).contains(&name.len()), "a ONCE token must have 1 to 256 bytes")?;
-    let (ttl_ms, start) = match arguments.get(2) {
-        Some(unit) if is(unit, "px") => (parse_ttl(arguments, 1)?, 4),
-        Some(unit) if is(unit, "ex") => (parse_ttl(arguments, 1000)?, 4),
-        _ => (DEFAULT_TTL_MS, 2),
-    };
-    let token = Token::new(Kind::Relative, [ttl_ms, 0, u64::MAX], argument(arguments, 1));
-    if start == arguments.len() {
-        return Ok((token, None));
-    }
-    let spans = smallvec::SmallVec::from_slice(&arguments.spans[start..]);
-    let mut command = Command::parse(Arguments { buffer: arguments.buffer.clone(), spans })?;
-    command.inherit_from(once);
-    command.inherit_caller(once);
-    check_supported(&command)?;
-    Ok((token, Some(command)))
+    let (ttl_ms, start) = parse_header(arguments)?;
+    let command = if start < arguments.len() { Some(parse_command(once, start)?) } else { None };
+    Ok((Token::new(Kind::Relative, [ttl_ms, 0, u64::MAX], argument(arguments, 1)), command))
 }
 
 /// The command inside a well-formed `ONCE`.
 #[inline]
 pub fn inner(command: &Command) -> Option<Command> {
-    if command.spec().name == "once" { parse(command).ok()?.1 } else { None }
+    if command.spec().name != "once" {
+        return None;
+    }
+    let (_, start) = parse_header(command.arguments()).ok()?;
+    if start < command.arguments().len() { parse_command(command, start).ok() } else { None }
+}
+
+/// Checks the token. Returns its time to live in milliseconds, and the index of the argument at which the command starts.
+#[inline]
+fn parse_header(arguments: &Arguments) -> Result<(u64, usize), ErrorReply> {
+    let name = arguments.get(1).unwrap_or_default();
+    require((1..=MAX_NAME_BYTES).contains(&name.len()), "a ONCE token must have 1 to 256 bytes")?;
+    Ok(match arguments.get(2) {
+        Some(unit) if is(unit, "px") => (parse_ttl(arguments, 1)?, 4),
+        Some(unit) if is(unit, "ex") => (parse_ttl(arguments, 1000)?, 4),
+        _ => (DEFAULT_TTL_MS, 2),
+    })
+}
+
+#[inline(always)]
+fn parse_command(once: &Command, start: usize) -> Result<Command, ErrorReply> {
+    let arguments = once.arguments();
+    let spans = smallvec::SmallVec::from_slice(&arguments.spans[start..]);
+    let mut command = Command::parse(Arguments { buffer: arguments.buffer.clone(), spans })?;
+    command.inherit_from(once);
+    command.inherit_caller(once);
+    check_supported(&command)?;
+    Ok(command)
 }
 
 fn parse_ttl(arguments: &Arguments, unit_ms: u64) -> Result<u64, ErrorReply> {
@@ -176,6 +201,12 @@ fn parse_ttl(arguments: &Arguments, unit_ms: u64) -> Result<u64, ErrorReply> {
 
 fn check_supported(command: &Command) -> Result<(), ErrorReply> {
     let spec = command.spec();
+    if command.sole_key().is_some()
+        && spec.place() == Place::Partition
+        && !spec.flags.contains(Flags::BLOCKING)
+    {
+        return Ok(());
+    }
     let is_script = spec.family() == Family::Scripting && spec.has_keys();
     let reason = if (is_script && script::key_count(command)? == 0) || command.keys().next().is_none() {
         "it names no key"
