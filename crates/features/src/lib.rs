@@ -48,6 +48,6 @@ pub use crate::session::functions::library_source;
 pub use crate::session::tracking::TrackingStats;
 pub use crate::session::tracking::options::{NO_SUCH_TARGET, TrackingOptions};
 pub use crate::session::transaction::EXEC_ABORTED;
-pub use crate::session::{Sessions, select_behaviour};
+pub use crate::session::{Sessions, plain_envelope, select_behaviour};
 pub use crate::transaction::Transactions;
 pub use crate::transaction::inspect::{Doubt, TransactionStats};

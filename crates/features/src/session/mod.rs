@@ -40,6 +40,7 @@ use keypact_shared::ids::SessionId;
 use keypact_shared::resources::memory::Budget;
 use keypact_shared::wire::session::Message;
 use kills::Kills;
+pub use once::plain_envelope;
 use publications::{Publication, Publications, is_publish};
 use scripts::{Code, Resolved, Scripts};
 use selecting::Selecting;

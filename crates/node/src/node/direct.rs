@@ -5,7 +5,7 @@
 
 use keypact_data::Command;
 use keypact_data::internal::ReadReply;
-use keypact_features::select_behaviour;
+use keypact_features::{plain_envelope, select_behaviour};
 use keypact_protocol::{Context, GroupId};
 use keypact_replica::Candidate;
 use keypact_shared::env::burst::is_plain;
@@ -50,7 +50,7 @@ impl Node {
         Some(reply)
     }
 
-    /// The database and the group of a plain command, which must then go to the router.
+    /// The database and the group of a plain command, which must then go to the router. It replaces a `ONCE` by its envelope.
     #[inline(always)]
     pub(super) fn route_in_burst(
         &mut self,
@@ -58,7 +58,10 @@ impl Node {
         command: &mut Command,
         context: Context,
     ) -> Option<(u8, GroupId)> {
-        let group = self.resolve_in_burst(session, command, context)?;
+        let group = match command.spec().name {
+            "once" => self.wrap_in_burst(session, command, context)?,
+            _ => self.resolve_in_burst(session, command, context)?,
+        };
         self.checked.is_idle = false;
         Some((self.checked.database, group))
     }
@@ -71,17 +74,44 @@ impl Node {
         command: &mut Command,
         context: Context,
     ) -> Option<GroupId> {
-        if !is_plain(command) || !self.shared.enter_burst(context) {
+        if !is_plain(command) {
+            return None;
+        }
+        self.enter_burst(session, command, context)?;
+        self.group_of(command, command.argument(1)?)
+    }
+
+    /// The same for a `ONCE`, which becomes its envelope unless the result is `None`.
+    #[inline(never)]
+    fn wrap_in_burst(&mut self, session: SessionId, once: &mut Command, context: Context) -> Option<GroupId> {
+        self.enter_burst(session, once, context)?;
+        let envelope = plain_envelope(once, &self.shared)?;
+        let group = self.group_of(&envelope, envelope.keys().next()?)?;
+        *once = envelope;
+        Some(group)
+    }
+
+    /// Checks the node and the connection, and selects the command's behaviour as the session layer would.
+    #[inline(always)]
+    fn enter_burst(&mut self, session: SessionId, command: &mut Command, context: Context) -> Option<()> {
+        if !self.shared.enter_burst(context) {
             return None;
         }
         let burst = self.shared.burst.number();
-        let catalog = &self.shared.catalog;
         if (self.checked.burst, self.checked.session) != (burst, session) {
             self.checked =
                 Checked { burst, session, database: self.sessions.plain_database(session)?, is_idle: false };
         }
-        select_behaviour(command, catalog, &self.shared.options, self.shared.memory.budget());
-        let key = command.argument(1).filter(|_| catalog.cluster_version().awaited_by(command).is_none())?;
+        select_behaviour(command, &self.shared.catalog, &self.shared.options, self.shared.memory.budget());
+        Some(())
+    }
+
+    #[inline(always)]
+    fn group_of(&self, command: &Command, key: &[u8]) -> Option<GroupId> {
+        let catalog = &self.shared.catalog;
+        if catalog.cluster_version().awaited_by(command).is_some() {
+            return None;
+        }
         catalog.resolve(self.checked.database, key)
     }
 }

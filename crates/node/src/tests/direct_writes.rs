@@ -69,3 +69,30 @@ fn a_node_without_memory_refuses_only_the_writes_of_a_run_that_need_some() {
         assert_eq!(pipeline(&mut cluster, node, &["DEL m", "INCR n", "GET n"]), [":0", "-OOM", "0"]);
     }
 }
+
+#[test]
+fn a_pipeline_of_plain_writes_with_tokens_is_one_run_and_applies_each_once() {
+    for is_forwarded in [false, true] {
+        let (mut cluster, leader, follower) = warmed_up();
+        let node = if is_forwarded { follower } else { leader };
+        let before = cluster.nodes[&node].shared.burst.number();
+        let texts =
+            ["ONCE a INCR n", "INCR n", "ONCE a INCR n", "ONCE b PX 500 INCR n", "ONCE a DECR n", "INCR n"];
+        assert_eq!(pipeline(&mut cluster, node, &texts), [":1", ":2", ":1", ":3", "-ONCEMISMATCH", ":4"]);
+        // Each command on the general path would end a run, and the next plain one would begin another.
+        assert_eq!(cluster.nodes[&node].shared.burst.number(), before + 1);
+    }
+}
+
+#[test]
+fn a_token_from_the_short_path_is_recognized_on_the_general_path() {
+    let (mut cluster, leader, _) = warmed_up();
+    assert_eq!(pipeline(&mut cluster, leader, &["ONCE a INCR n"]), [":1"]);
+    let script = "EVAL return(redis.call('incr',KEYS[1])) 1 n";
+    let texts =
+        [script, "ONCE a INCR n", "ONCE b GET n", "ONCE c MSET n 7 m 1", "ONCE d SETRANGE n 1 0", "ONCE e"];
+    assert_eq!(pipeline(&mut cluster, leader, &texts), [":2", ":1", "2", "+OK", ":2", "-ERR"]);
+    // With a tracking client, the session layer builds every envelope.
+    let texts = ["CLIENT TRACKING ON", "ONCE a INCR n", "ONCE a DECR n", "GET n"];
+    assert_eq!(pipeline(&mut cluster, leader, &texts)[1..], [":1", "-ONCEMISMATCH", "70"]);
+}

@@ -70,6 +70,11 @@ pub fn is_plain(command: &Command) -> bool {
     command.sole_key().is_some()
         && spec.place() == Place::Partition
         && !spec.flags.contains(Flags::BLOCKING)
-        && (!spec.is_write()
-            || (command.arguments().buffer.len() <= PLAIN_BYTES_MAX && !transaction::names_database(command)))
+        && (!spec.is_write() || (fits_any_entry(command) && !transaction::names_database(command)))
+}
+
+/// Whether a write is short enough for a burst.
+#[inline(always)]
+pub fn fits_any_entry(write: &Command) -> bool {
+    write.arguments().buffer.len() <= PLAIN_BYTES_MAX
 }

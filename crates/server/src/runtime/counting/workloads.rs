@@ -89,6 +89,7 @@ impl Workload {
             ..SET
         },
         EVALSHA,
+        Workload { name: "once-set-3-nodes", nodes: 3, operation: set_once, ..SET },
         Workload { name: "set-transaction", operation: set_in_transaction, ..SET },
         Workload { name: "set-64-partitions", partitions: 64, ..SET },
         Workload { name: "set-3-nodes", nodes: 3, ..SET },
@@ -120,6 +121,12 @@ fn get(pipeline: &mut Pipeline, number: u64) {
 
 fn set(pipeline: &mut Pipeline, number: u64) {
     pipeline.push(&["SET", &format!("key:{}", scattered(number)), VALUE], "+OK");
+}
+
+/// The token is as long as a UUID.
+fn set_once(pipeline: &mut Pipeline, number: u64) {
+    let token = format!("{number:036}");
+    pipeline.push(&["ONCE", &token, "SET", &format!("key:{}", scattered(number)), VALUE], "+OK");
 }
 
 fn set_in_transaction(pipeline: &mut Pipeline, number: u64) {
