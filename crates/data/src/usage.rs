@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 pub use keypact_partitioning::hash::{Slot, tag};
 use smallvec::SmallVec;
 
+use crate::containers::is_same;
 use crate::entry::script::Texts;
 use crate::table::keys::Movable;
 use crate::{Command, Spec};
@@ -149,7 +150,7 @@ pub struct ScriptUsage {
 
 impl ScriptUsage {
     /// O(keys).
-    pub(crate) fn of(command: &Command, declared: &Declared<'_>) -> ScriptUsage {
+    pub(crate) fn of(command: &Command, declared: &mut Declared<'_>) -> ScriptUsage {
         let (spec, mut usage) = (command.spec(), ScriptUsage::default());
         usage.options = Options::start(spec).map_or(Options(0), |start| Options::of(command, start));
         if spec.place() == crate::Place::Partition {
@@ -197,29 +198,78 @@ impl ScriptUsage {
 /// The keys that a script declared.
 pub(crate) struct Declared<'a> {
     keys: Texts<'a>,
-    /// The keys, tags and prefixes, if there are many.
-    index: Option<Box<[BTreeSet<&'a [u8]>; 3]>>,
+    /// Their hash tags, once a command has used another key. Such a script mostly does that in every command.
+    tags: Option<Vec<&'a [u8]>>,
+    /// It exists if there are many keys.
+    index: Option<Box<Index<'a>>>,
 }
 
-type Part = fn(&[u8]) -> &[u8];
-
-/// The parts of a key that [`Undeclared`] is about.
-const PARTS: [Part; 3] = [|key| key, tag, prefix];
+/// The parts of the declared keys that [`Undeclared`] is about.
+struct Index<'a> {
+    keys: BTreeSet<&'a [u8]>,
+    tags: BTreeSet<&'a [u8]>,
+    prefixes: BTreeSet<&'a [u8]>,
+}
 
 impl<'a> Declared<'a> {
     pub(crate) fn new(keys: Texts<'a>) -> Declared<'a> {
-        let index = || Box::new(PARTS.map(|part| keys.iter().map(part).collect()));
-        Declared { keys, index: (keys.iter().len() > SCANNED_KEYS_MAX).then(index) }
+        let index = || {
+            Box::new(Index {
+                keys: keys.iter().collect(),
+                tags: keys.iter().map(tag).collect(),
+                prefixes: keys.iter().map(prefix).collect(),
+            })
+        };
+        Declared { keys, tags: None, index: (keys.iter().len() > SCANNED_KEYS_MAX).then(index) }
     }
 
-    fn check(&self, key: &[u8]) -> Undeclared {
-        let lacks = |at: usize| match (&self.index, PARTS[at](key)) {
-            (Some(index), wanted) => !index[at].contains(wanted),
-            (None, wanted) => !self.keys.iter().any(|declared| PARTS[at](declared) == wanted),
-        };
-        match lacks(0) {
-            true => Undeclared { key: true, tag: lacks(1), prefix: lacks(2) },
-            false => Undeclared::default(),
+    fn check(&mut self, key: &[u8]) -> Undeclared {
+        match &self.index {
+            Some(index) if index.keys.contains(key) => Undeclared::default(),
+            Some(index) => Undeclared {
+                key: true,
+                tag: !index.tags.contains(tag(key)),
+                prefix: !index.prefixes.contains(prefix(key)),
+            },
+            None if self.keys.iter().any(|declared| is_same(declared, key)) => Undeclared::default(),
+            None => {
+                let tags = self.tags.get_or_insert_with(|| self.keys.iter().map(tag).collect());
+                let own_tag = tag(key);
+                let own_prefix = prefix(key);
+                Undeclared {
+                    key: true,
+                    tag: !tags.iter().any(|declared| is_same(declared, own_tag)),
+                    prefix: !self.keys.iter().any(|declared| prefix(declared) == own_prefix),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::script::Call;
+
+    #[test]
+    fn a_key_is_compared_alike_with_few_and_with_many_declared_keys() {
+        for count in [2, SCANNED_KEYS_MAX + 1] {
+            let count_text = count.to_string();
+            let mut parts = vec![&b"EVAL"[..], b"", count_text.as_bytes(), b"jobs:{a}:wait"];
+            parts.resize(3 + count, b"other:key");
+            let request = Command::from_parts(&parts).unwrap();
+            let mut declared = Declared::new(Call::new(&request, &[0; 40], b"").unwrap().keys);
+            for (key, expected) in [
+                ("jobs:{a}:wait", [false, false, false]),
+                ("jobs:{a}:1", [true, false, false]),
+                ("jobs:{b}:1", [true, true, false]),
+                ("cache:{a}", [true, false, true]),
+                ("cache:{other:key}", [true, false, true]),
+                ("cache", [true, true, true]),
+            ] {
+                let found = declared.check(key.as_bytes());
+                assert_eq!([found.key, found.tag, found.prefix], expected, "{key} with {count} keys");
+            }
         }
     }
 }

@@ -28,10 +28,10 @@ use crate::command::context::{WRONG_PARTITION, Write};
 use crate::commands::internal::*;
 use crate::containers::{join, u64_at, u128_at};
 use crate::events::Class;
-use crate::store::Store;
 use crate::store::feed::Cause;
 use crate::store::scope::{encode_slots, parse_slots, prefix_of};
 use crate::store::watches::MAX_WATCH_BYTES;
+use crate::store::{PREFETCH, Store};
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
 pub use range::{export, import, import_part, set_range, split_point, trim};
@@ -210,9 +210,14 @@ pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Rep
         }
         return Ok(Value::ok());
     }
-    for (command, number) in inner_commands(arguments, can_evaluate)?.iter().zip(0..) {
-        replay
-            .repeat(&mut Write::new(write.store, write.index, stamp_ms, seed.wrapping_add(number)), command);
+    let commands = inner_commands(arguments, can_evaluate)?;
+    for (number, command) in commands.iter().enumerate() {
+        if number.is_multiple_of(PREFETCH) {
+            let next = commands[number..].iter().take(PREFETCH);
+            Store::prefetch(next.filter_map(Command::sole_key).map(|key| (&*write.store, key)));
+        }
+        let own_seed = seed.wrapping_add(number as u64);
+        replay.repeat(&mut Write::new(write.store, write.index, stamp_ms, own_seed), command);
     }
     Ok(Value::ok())
 }

@@ -4,7 +4,7 @@
 //! An undo that fails does not unwind. It leaves the partition [in doubt](Partition::is_in_doubt), after which no command is evaluated.
 //! The effects so far remain valid, because they were computed before that.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use keypact_resp::{ErrorReply, Value};
 
 use super::Partition;
@@ -26,6 +26,8 @@ pub struct Evaluation {
     seed: u64,
     /// The encoded commands that changed something.
     writes: Vec<Bytes>,
+    /// The unused part of the block that the short ones among them share.
+    arena: BytesMut,
     /// Long commands, each with its position in `writes`, which is empty there. Encoding one now would make another copy of its values.
     unencoded: Vec<(usize, Command)>,
     bytes: usize,
@@ -86,9 +88,21 @@ impl Evaluation {
         if entry.buffer_bytes() > ENCODED_BYTES_MAX {
             return self.add_unencoded(entry);
         }
-        let bytes = entry.to_bytes();
+        let bytes = self.encode(entry);
         self.bytes += bytes.len() + 4;
         self.writes.push(bytes);
+    }
+
+    fn encode(&mut self, entry: &Command) -> Bytes {
+        let length = entry.encoded_len();
+        if length > ARENA_ENTRY_BYTES_MAX {
+            return entry.to_bytes();
+        }
+        if self.arena.capacity() < length {
+            self.arena = BytesMut::with_capacity(ARENA_BYTES);
+        }
+        entry.append_to(&mut self.arena);
+        self.arena.split().freeze()
     }
 
     /// Makes the writes so far a transaction of their own in the feed.
@@ -113,6 +127,10 @@ pub struct Savepoint {
 
 /// A longer write is encoded only when the evaluation ends.
 const ENCODED_BYTES_MAX: usize = 256 << 10;
+/// Short writes share blocks of this size, because an allocation for each would cost more than its encoding.
+const ARENA_BYTES: usize = 4 << 10;
+/// A longer write has its own allocation, so that little of a block stays unused.
+const ARENA_ENTRY_BYTES_MAX: usize = ARENA_BYTES / 16;
 const NOT_BEGUN: &str = "an evaluation has begun";
 
 impl Partition {
@@ -133,6 +151,7 @@ impl Partition {
             stamp_ms,
             seed,
             writes: Vec::new(),
+            arena: BytesMut::new(),
             unencoded: Vec::new(),
             bytes: 0,
             met_deadline: false,
@@ -345,4 +364,27 @@ pub(crate) fn evaluate_or_refuse(
 pub(crate) fn evaluate_alone(partition: &mut Partition, command: &Command) -> Value {
     let evaluate = |partition: &mut _| evaluate_or_refuse(partition, command, &mut Tally::default());
     undo_on_failure(partition, evaluate).unwrap_or_else(Value::Error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn effects_of_all_sizes_keep_their_bytes_and_order_around_rollbacks() {
+        let set = |size: usize| Command::from_parts(&[b"SET", b"key", &vec![size as u8; size]]).unwrap();
+        let mut partition = Partition::new([0; 16]);
+        partition.begin_evaluation(1, 0);
+        let mut kept = Vec::new();
+        for size in 0..2 * ARENA_ENTRY_BYTES_MAX {
+            let savepoint = partition.savepoint();
+            assert!(partition.evaluate(&set(size)).is_ok());
+            if size.is_multiple_of(3) {
+                partition.roll_back_to(savepoint);
+            } else {
+                kept.push(set(size));
+            }
+        }
+        assert_eq!(entry::client_writes(partition.end_evaluation().unwrap()), kept);
+    }
 }

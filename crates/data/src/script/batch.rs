@@ -18,13 +18,21 @@ pub(crate) struct Batch {
     executed: Vec<(Sequence, usize)>,
     /// The requests from here on wrote nothing. Their replies are logged only if the batch needs an entry anyway.
     unlogged_from: usize,
+    /// The buffer in which each reply is encoded.
+    encoded: Vec<u8>,
     /// A reply was too long to be logged. Its stream's next write should wait until it is sent, or a resend would find neither.
     pub(crate) has_skipped_reply: bool,
 }
 
 impl Batch {
     pub(crate) fn new(reply_bytes_max: usize) -> Batch {
-        Batch { reply_bytes_max, executed: Vec::new(), unlogged_from: 0, has_skipped_reply: false }
+        Batch {
+            reply_bytes_max,
+            executed: Vec::new(),
+            unlogged_from: 0,
+            encoded: Vec::new(),
+            has_skipped_reply: false,
+        }
     }
 
     /// Returns the reply if the request must not run. `replies` are those of the batch so far.
@@ -75,19 +83,22 @@ impl Batch {
 
     /// Logs the replies of one stream, and the short ones of others. A cluster with trailers stages effects that exceed one entry.
     fn log(&mut self, partition: &mut Partition, stream: Option<u64>, replies: &[Value]) {
-        let mut encoded = Vec::new();
+        let encoded = &mut self.encoded;
         for (sequence, index) in &self.executed[self.unlogged_from..] {
             let bytes = binary::size(&replies[*index]);
             if Some(sequence.stream) == stream || bytes <= OPTIONAL_REPLY_BYTES {
                 encoded.clear();
                 if bytes <= self.reply_bytes_max.min(partition.store.limits.max_entry_bytes()) {
-                    binary::encode(&replies[*index], &mut encoded);
+                    binary::encode(&replies[*index], encoded);
                 }
-                partition.evaluation().add_effect(&reply_entry(sequence, &encoded));
+                partition.evaluation().add_effect(&reply_entry(sequence, encoded));
             } else {
                 self.has_skipped_reply = true;
             }
         }
+        // A long reply must not keep its memory for the rest of the batch.
+        encoded.clear();
+        encoded.shrink_to(OPTIONAL_REPLY_BYTES);
         self.unlogged_from = self.executed.len();
     }
 }

@@ -13,6 +13,7 @@ use core::sync::atomic::Ordering::Relaxed;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use keypact_resp::{Arguments, Bulks, DoubleText, Value as Reply};
 use mlua::{Lua, Table, ffi};
 
@@ -29,6 +30,8 @@ const UNCHECKED_ITEMS: c_int = 32;
 const UNCHECKED_BYTES: usize = 4096;
 /// About what the interpreter adds to a string in a table.
 const STRING_OVERHEAD_BYTES: usize = 64;
+/// The arguments of most commands fit this.
+const SPARE_BYTES_MIN: usize = 256;
 /// The longest text of a number among a command's arguments.
 const NUMBER_BYTES: usize = 32;
 
@@ -113,7 +116,8 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         let stack = Stack::new(state);
         (stack, stack.running(), ffi::lua_tonumber(state, 1) as u8)
     };
-    let (arguments, resp3) = (stack.arguments_from(2), protocol == 3);
+    let arguments = stack.arguments_from(2, &mut running.host.argument_buffer);
+    let resp3 = protocol == 3;
     let result = catch_unwind(AssertUnwindSafe(|| match protocol {
         CHECK_ONLY => running.host.check_permission(arguments, &running.caller),
         _ => running.host.call(arguments, resp3, &mut running.caller),
@@ -192,11 +196,18 @@ impl<'a> Stack<'a> {
     }
 
     /// The callback's arguments from position `first` on; `None` if one is neither a string nor a number.
-    fn arguments_from(self, first: c_int) -> Option<Arguments> {
-        let (mut buffer, mut spans) = (Vec::with_capacity(128), smallvec::SmallVec::new());
+    ///
+    /// They are gathered in `spare`. Short ones are then copied, because a buffer of the exact size takes one allocation and any other two.
+    fn arguments_from(self, first: c_int, spare: &mut Vec<u8>) -> Option<Arguments> {
+        let mut buffer = core::mem::take(spare);
+        buffer.clear();
+        buffer.reserve(SPARE_BYTES_MIN);
+        // SAFETY: this only reads the height of the stack.
+        let positions = first..=unsafe { ffi::lua_gettop(self.state) };
+        let mut spans = smallvec::SmallVec::with_capacity(positions.size_hint().0);
         // SAFETY: the positions are on the stack, which keeps their strings alive while they are copied.
         unsafe {
-            for position in first..=ffi::lua_gettop(self.state) {
+            for position in positions {
                 let (start, mut length) = (buffer.len(), 0);
                 match ffi::lua_type(self.state, position) {
                     ffi::LUA_TSTRING => {
@@ -217,7 +228,11 @@ impl<'a> Stack<'a> {
                 spans.push((start as u32, (buffer.len() - start) as u32));
             }
         }
-        Some(Arguments { buffer: buffer.into(), spans })
+        if buffer.capacity() > UNCHECKED_BYTES {
+            return Some(Arguments { buffer: buffer.into(), spans });
+        }
+        *spare = buffer;
+        Some(Arguments { buffer: Bytes::copy_from_slice(spare), spans })
     }
 
     /// Allocates for all arguments from position `first` on, after checking their size. One string can be passed thousands of times, so

@@ -70,6 +70,8 @@ pub struct Engine {
     allowance: Allowance,
     is_request_over_limit: bool,
     busy_ns: u64,
+    /// When the interpreter last returned. It spares the batch a reading of the clock after each script.
+    returned_ns: Option<u64>,
     /// These two describe the current batch, as in [`Evaluation`].
     has_timed_out: bool,
     has_exceeded_limit: bool,
@@ -120,6 +122,7 @@ impl Engine {
             allowance: Allowance::standard(limits.time_ms()),
             is_request_over_limit: false,
             busy_ns: 0,
+            returned_ns: None,
             has_timed_out: false,
             has_exceeded_limit: false,
         }
@@ -185,6 +188,7 @@ impl Engine {
         let budget = Arc::clone(&self.budget);
         let mut host = Host::new(partition, environment, &budget, wall_ms, seed);
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
+        self.returned_ns = None;
         let ends_ns = self.budget.now_ns() + BATCH_NS;
         let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
         let mut streams = Batch::new(environment.kept_reply_bytes_max());
@@ -245,9 +249,10 @@ impl Engine {
 
     /// Whether the batch takes no further request, after one that has got its reply.
     #[inline]
-    fn is_batch_over(&self, host: &Host<'_>, ends_ns: u64) -> bool {
+    fn is_batch_over(&mut self, host: &Host<'_>, ends_ns: u64) -> bool {
+        let now_ns = self.returned_ns.take().unwrap_or_else(|| self.budget.now_ns());
         host.bytes() >= BATCH_BYTES
-            || self.budget.now_ns() >= ends_ns
+            || now_ns >= ends_ns
             || host.partition.is_in_doubt()
             || (!self.allowance.is_brief() && meter::shortage().is_some())
     }
@@ -447,7 +452,9 @@ impl Engine {
             self.budget.end_metering();
         }
         let result = result?;
-        self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
+        let returned_ns = self.budget.now_ns();
+        self.returned_ns = Some(returned_ns);
+        self.busy_ns += returned_ns.saturating_sub(started_ns);
         let Some(failure) = self.budget.failure() else {
             *self.vm = Some(vm);
             return result;

@@ -180,6 +180,8 @@ pub(super) struct Host<'a> {
     pub(super) denials: Vec<(Origin, Denial)>,
     pub(super) reads: KeyLog,
     pub(super) traced_bytes: usize,
+    /// Where the arguments of each command are gathered, until their size is known.
+    pub(super) argument_buffer: Vec<u8>,
     /// Of the messages and replies.
     pub(super) output_bytes: usize,
     /// What the writes may grow to during the current request.
@@ -238,6 +240,7 @@ impl<'a> Host<'a> {
             denials: Vec::new(),
             reads: KeyLog::default(),
             traced_bytes: 0,
+            argument_buffer: Vec::new(),
             output_bytes: 0,
             max_effects_bytes: 0,
             tally: Tally::default(),
@@ -361,7 +364,7 @@ impl<'a> Host<'a> {
             self.traced_bytes += command.encoded_len();
             Box::new(command.clone())
         });
-        let usage = ScriptUsage::of(&command, &caller.declared);
+        let usage = ScriptUsage::of(&command, &mut caller.declared);
         if !self.admits_reach(&command, &usage) {
             return Ok(Value::Null);
         }

@@ -25,11 +25,12 @@ impl Deadlines {
     }
 
     pub(crate) fn remove(&mut self, deadline: u64, at: Location) {
-        let key = (deadline, at.rank());
-        let count = self.entries.get_mut(&key).expect("only what was inserted is removed");
-        *count -= 1;
-        if *count == 0 {
-            self.entries.remove(&key);
+        let btree_map::Entry::Occupied(mut count) = self.entries.entry((deadline, at.rank())) else {
+            panic!("only what was inserted is removed")
+        };
+        *count.get_mut() -= 1;
+        if *count.get() == 0 {
+            count.remove();
         }
         self.len -= 1;
         self.sum -= u128::from(deadline);

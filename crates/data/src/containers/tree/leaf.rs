@@ -20,10 +20,15 @@ pub(super) struct Leaf {
 }
 
 impl Clone for Leaf {
-    /// A leaf is copied when a write finds it shared, as with an undo log.
+    /// A leaf is copied when a write finds it shared, as with an undo log. The copy has spare capacity, or that write would copy it again.
     fn clone(&self) -> Leaf {
         meter::retain(self.data.len() + size_of_val(&self.starts[..]));
-        Leaf { data: self.data.clone(), starts: self.starts.clone() }
+        let mut data =
+            Vec::with_capacity(self.data.len().next_multiple_of(GROWTH_BYTES).min(self.data.capacity()));
+        data.extend_from_slice(&self.data);
+        let mut starts = Vec::with_capacity(self.starts.len() + 1);
+        starts.extend_from_slice(&self.starts);
+        Leaf { data, starts }
     }
 }
 
