@@ -129,6 +129,7 @@ mod clients;
 mod clock;
 mod collecting_sink;
 mod fault;
+mod host;
 mod kv;
 mod machine;
 mod network;
@@ -170,3 +171,9 @@ pub use record_disk::{Checkpoint, Origin, RecordDisk, Standing};
 pub use scenario::{Failure, Judged, Report, Scenario, run_seed, run_seeds};
 pub use trace::{Counters, TraceHash};
 pub use world::{Outage, Printer, Setup, Work, World};
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::host::SharedHost;
+}

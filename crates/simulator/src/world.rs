@@ -4,6 +4,7 @@ mod experiment;
 mod faults;
 mod nodes;
 mod outages;
+mod sharing;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,6 +23,7 @@ pub use experiment::Work;
 use faults::Active;
 use nodes::Node;
 pub use outages::Outage;
+use sharing::{Host, Task};
 
 /// The maximum number of queued inputs per process. Further peer messages are dropped, and client requests
 /// refused.
@@ -62,6 +64,8 @@ enum Event<P: Process> {
     Fault,
     Outage { outage: Outage, nodes: Vec<NodeId>, length_ns: u64 },
     FaultEnd { slot: u32 },
+    Runnable(Box<Task<P>>),
+    CoreFree,
 }
 
 /// A callback that receives one readable line per simulated event.
@@ -85,6 +89,8 @@ pub struct World<P: Process, C, O> {
     connections: BTreeMap<(ClientId, u16), (u64, u64)>,
     /// If set, a constant latency between clients and nodes.
     client_delay_ns: Option<u64>,
+    /// If set, the machine that all processes and clients share.
+    host: Option<Host<P>>,
     faulty: bool,
     /// The clients have suspended the random faults.
     is_quiet: bool,
@@ -127,6 +133,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             observer: setup.observer,
             connections: BTreeMap::new(),
             client_delay_ns: None,
+            host: None,
             faulty: true,
             is_quiet: false,
             active: Vec::new(),
@@ -318,6 +325,8 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             Event::Restart { node } => self.start_node(node.into()),
             Event::Fault => self.strike(),
             Event::FaultEnd { slot } => self.end_fault(slot as usize),
+            Event::Runnable(task) => self.acquire_core(*task),
+            Event::CoreFree => self.release_core(),
         }
     }
 

@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 
 use crate::primary::{Bug, Config, Primary};
 use keypact_protocol::NodeId;
+use keypact_simulator::internal::SharedHost;
 use keypact_simulator::{
-    Agreement, FaultKind, FaultSet, Kv, KvClients, Limits, ProcessConfig, ProtocolProcess, Random,
-    RecordDisk, Report, SECOND_NS, Scenario, Setup, Swarm, Workload, run_seed, run_seeds,
+    Agreement, FaultKind, FaultSet, Kv, KvClients, Limits, MILLISECOND_NS, ProcessConfig, ProtocolProcess,
+    Random, RecordDisk, Report, SECOND_NS, Scenario, Setup, Swarm, Workload, World, run_seed, run_seeds,
 };
 
 struct Toy {
@@ -139,6 +140,54 @@ fn messages_through_the_wire_have_the_same_effect() {
     let typed = run(&Toy { wire: Some(false), ..Toy::with(Bug::None) }, 30);
     let encoded = run(&Toy { wire: Some(true), ..Toy::with(Bug::None) }, 30);
     assert_eq!(typed, encoded);
+}
+
+#[test]
+fn a_correct_protocol_passes_on_a_shared_host_and_repeats_its_trace() {
+    let trace_hash = |seed| {
+        let mut host = SharedHost::with_cores(1 + seed as usize % 2);
+        host.client_ns = 20_000;
+        host.sync_cpu_ns = 50_000;
+        let mut world = World::new(Toy::with(Bug::None).setup(&mut Random::new(seed)), seed);
+        world.share_host(host);
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        world.trace_hash()
+    };
+    for seed in 1..=20 {
+        assert_eq!(trace_hash(seed), trace_hash(seed));
+    }
+}
+
+/// Saturates a host for a second, and returns how many cores its processes and clients kept busy.
+fn busy_cores(cores: usize) -> f64 {
+    let mut setup = Toy::with(Bug::None).setup(&mut Random::new(1));
+    setup.swarm = Swarm { step_ns: MILLISECOND_NS, ..Swarm::calm(setup.swarm.nodes) };
+    let workload = Workload {
+        clients: 16,
+        operations: u32::MAX,
+        think_max_ns: 0,
+        timeout_ns: SECOND_NS,
+        ..setup.clients.workload().clone()
+    };
+    setup.clients = KvClients::new(workload);
+    let mut host = SharedHost::with_cores(cores);
+    host.client_ns = 5 * MILLISECOND_NS;
+    let mut world = World::new(setup, 1);
+    world.share_host(host);
+    world.begin().unwrap();
+    world.run_until(SECOND_NS).unwrap();
+    let work = (1..=world.swarm().nodes as u64).map(|node| world.work(NodeId(node)));
+    let busy_ns: u64 = work.map(|work| work.busy_ns + work.replies * host.client_ns).sum();
+    busy_ns as f64 / SECOND_NS as f64
+}
+
+#[test]
+fn processes_and_clients_together_use_all_cores_and_no_more() {
+    for cores in [1, 2] {
+        // The count includes the replies that still wait for a core, which take up to 80 ms.
+        let busy = busy_cores(cores);
+        assert!((busy - cores as f64).abs() < 0.1 * cores as f64, "{busy} of {cores} cores");
+    }
 }
 
 /// Prints one seed: `SEED=7 cargo test -p keypact-simulator --test integration -- --ignored --nocapture one_seed`.

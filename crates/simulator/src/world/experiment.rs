@@ -14,7 +14,7 @@ pub struct Work {
     pub bytes: u64,
     /// The number of replies sent to clients.
     pub replies: u64,
-    /// The total simulated processing time, in nanoseconds.
+    /// The total simulated processing time, in nanoseconds. On a shared host, it includes that of syncs.
     pub busy_ns: u64,
 }
 

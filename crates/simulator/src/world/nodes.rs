@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId, Plant, Wire, planted};
 
-use super::{Event, Work, World};
+use super::{Event, Task, Work, World};
 use crate::clock::Clock;
 use crate::fault::{MICROSECOND_NS, MILLISECOND_NS, SECOND_NS};
 use crate::network::Route;
@@ -89,6 +89,15 @@ impl<P: Process> Node<P> {
     /// Returns whether the machine is suspended, so that messages to it are lost.
     pub(super) fn is_suspended(&self) -> bool {
         self.asleep > 0
+    }
+
+    /// Ends the wait of a step that incarnation `boot` queued, and returns whether the process can take it.
+    fn take_queued_step(&mut self, boot: u32) -> bool {
+        if self.boot != boot || self.process.is_none() {
+            return false;
+        }
+        self.step_is_queued = false;
+        self.stopped == 0 && !self.inbox.is_empty()
     }
 
     pub(super) fn applied_by_group(&self) -> Vec<(GroupId, Applied)> {
@@ -180,7 +189,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             return Ok(());
         }
         if node.busy_until_ns <= self.now_ns {
-            return self.step(index);
+            return self.request_step(index);
         }
         node.step_is_queued = true;
         let event = Event::Step { node: index as u16, boot: node.boot };
@@ -189,15 +198,28 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
     }
 
     pub(super) fn step_queued(&mut self, index: usize, boot: u32) -> Result<(), Violation> {
+        if self.nodes[index].take_queued_step(boot) { self.request_step(index) } else { Ok(()) }
+    }
+
+    /// Steps a process as soon as it has a core, which is now unless the host is shared.
+    #[inline]
+    fn request_step(&mut self, index: usize) -> Result<(), Violation> {
+        if self.host.is_none() {
+            return self.step(index);
+        }
         let node = &mut self.nodes[index];
-        if node.boot != boot || node.process.is_none() {
-            return Ok(());
+        node.step_is_queued = true;
+        let task = Task::Step { node: index as u16, boot: node.boot };
+        self.acquire_core(task)
+    }
+
+    /// Steps a process that has got a shared core, and returns when it releases the core.
+    pub(super) fn step_on_core(&mut self, index: usize, boot: u32) -> Result<u64, Violation> {
+        if !self.nodes[index].take_queued_step(boot) {
+            return Ok(self.now_ns);
         }
-        node.step_is_queued = false;
-        if node.stopped > 0 || node.inbox.is_empty() {
-            return Ok(());
-        }
-        self.step(index)
+        self.step(index)?;
+        Ok(self.nodes[index].busy_until_ns)
     }
 
     fn step(&mut self, index: usize) -> Result<(), Violation> {
@@ -265,7 +287,13 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             self.nodes[index].work.replies += 1;
             if let Some(at_ns) = self.client_arrival_ns() {
                 let at_ns = at_ns + (left_ns - self.now_ns);
-                self.queue.push(at_ns, Event::Reply { client, from: index as u16, reply });
+                let from = index as u16;
+                let event = if self.host.is_some() {
+                    Event::Runnable(Box::new(Task::Reply { client, from, reply }))
+                } else {
+                    Event::Reply { client, from, reply }
+                };
+                self.queue.push(at_ns, event);
             }
         }
         for (token, work) in effects.jobs.drain(..) {
@@ -402,6 +430,11 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
         }
         let delay_ns = if syncs { node.sync_delay_ns } else { 0 };
         let takes_ns = (base_ns + spread_ns + work.bytes() * DISK_NS_PER_BYTE) * node.disk_slow + delay_ns;
+        if syncs && self.host.is_some() {
+            let task = Task::Sync { node: index as u16, boot: node.boot, token, ok, service_ns: takes_ns };
+            self.queue.push(node.busy_until_ns.max(self.now_ns), Event::Runnable(Box::new(task)));
+            return;
+        }
         let event = Event::DiskDone { node: index as u16, boot: node.boot, token, ok };
         self.queue.push(self.now_ns + takes_ns, event);
     }
@@ -455,7 +488,7 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             if self.random.chance(500_000) {
                 node.inbox.sort_by_key(|input| !matches!(input, ProcessInput::Client { .. }));
             }
-            return self.step(index);
+            return self.request_step(index);
         }
         Ok(())
     }
