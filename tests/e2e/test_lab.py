@@ -144,3 +144,5 @@ def test_calibration_states_an_error_for_each_figure():
     assert len(rows) == 15
     for row in rows:
         assert row["simulated"] == pytest.approx(row["measured"] * (1 + row["error_percent"] / 100))
+        assert row["simulated_fitted"] == pytest.approx(row["measured"] * (1 + row["fitted_error_percent"] / 100))
+        assert len(row["rounds"]) == 5 and row["measured"] == sorted(row["rounds"])[2]

@@ -479,6 +479,12 @@ pub(crate) fn is_stranger<'a>(id: u64, mut told: impl Iterator<Item = &'a Answer
         && others.all(|answer| answer.nodes.iter().all(|member| member.id != id))
 }
 
+/// A node's CPU time in its reply to `INFO cpu`, if its system reports that.
+pub(crate) fn cpu_seconds(info: &str) -> Option<f64> {
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok());
+    Some(field("used_cpu_sys:")? + field("used_cpu_user:")?)
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;

@@ -13,7 +13,7 @@ use crate::testbed::{
 const NODES: u64 = 3;
 /// Between simulated nodes: a typical round trip within a data centre.
 pub(crate) const RTT_MS: f64 = 0.5;
-const PARTITIONS: u64 = 12;
+pub(crate) const PARTITIONS: u64 = 12;
 pub(crate) const CLIENTS: usize = 48;
 /// Name, replication and further options.
 pub(crate) const REPLICATIONS: [(&str, &str, &str); 5] = [
@@ -164,7 +164,7 @@ impl Trial {
     }
 
     /// Creates the keyspace, and measures latency, throughput and staleness.
-    pub(crate) fn without_faults(&self, cluster: &mut dyn Cluster, options: &str) -> Result<Figures> {
+    fn without_faults(&self, cluster: &mut dyn Cluster, options: &str) -> Result<Figures> {
         admin::create(cluster, options)?;
         workload::fill(cluster)?;
         let nodes: Vec<u64> = (1..=self.nodes).collect();

@@ -45,7 +45,7 @@ const CALIBRATE_AFTER: &str = "\
 Examples:
   keypact lab calibrate
 
-Takes about a minute, and needs an otherwise idle machine. Nodes run in a temporary directory (TMPDIR chooses the disk).";
+Takes about two minutes, and needs an otherwise idle machine. Nodes run in a temporary directory (TMPDIR chooses the disk).";
 
 /// Compare the patterns, and test common claims about them
 #[derive(Args)]

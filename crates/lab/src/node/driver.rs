@@ -290,6 +290,11 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         &self.world().wal
     }
 
+    /// The position of the next record that the node appends.
+    pub(crate) fn next_lsn(&self) -> Lsn {
+        self.world().appender.next_lsn()
+    }
+
     /// How often the node logged each kind of event.
     pub(crate) fn logged(&self, kind: &str) -> u64 {
         self.world().logged.get(kind).copied().unwrap_or(0)

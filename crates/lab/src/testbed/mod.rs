@@ -22,6 +22,7 @@ use keypact_resp::Value;
 
 pub use client::{Client, Sample};
 pub(crate) use keypact_simulator::{MILLISECOND_NS as MS, SECOND_NS as SECOND};
+pub(crate) use model::Host;
 pub use model::Model;
 pub(crate) use simulated::Testbed;
 
@@ -81,6 +82,22 @@ pub trait Cluster {
     fn isolate(&mut self, node: u64);
     /// Ends the network partition.
     fn heal(&mut self);
+    /// The CPU time that has been used so far. By default, none is known.
+    #[doc(hidden)]
+    fn cpu_time(&mut self) -> Result<CpuTime> {
+        Ok(CpuTime::default())
+    }
+}
+
+/// CPU time in user and kernel mode, over all threads.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct CpuTime {
+    /// That of all nodes, if their system reports it.
+    pub nodes_ns: Option<u64>,
+    /// That of the load generator.
+    pub clients_ns: u64,
 }
 
 /// Starts clusters.

@@ -60,6 +60,7 @@ impl Process for TimedNode {
         out: &mut Effects<Self>,
     ) {
         self.context = context;
+        let first_lsn = self.driver.next_lsn();
         // It has a bit for each peer that has sent a message.
         let mut peers = 0_u128;
         for input in batch.drain(..) {
@@ -86,6 +87,7 @@ impl Process for TimedNode {
         // The server reads and writes each peer's socket once per batch, however many messages it carries.
         out.worked(u64::from(peers.count_ones()) * 2 * self.model.socket_ns());
         self.driver.end_batch(context, |frame| frame, out);
+        out.worked(self.model.records_ns(self.driver.next_lsn().0 - first_lsn.0));
     }
 
     fn connection_of(request: &NodeRequest) -> Option<u64> {

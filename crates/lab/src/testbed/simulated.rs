@@ -7,7 +7,7 @@ use keypact_simulator::{ClientId, Loss, Setup, Work, World};
 
 use super::connections::{Connection, Connections};
 use super::process::TimedNode;
-use super::{Client, Cluster, Error, MS, Model, Result, SECOND, Sample, admin, ensure, workload};
+use super::{Client, Cluster, CpuTime, Error, MS, Model, Result, SECOND, Sample, admin, ensure, workload};
 use crate::clients::{ACT, Driver, WholeNode};
 use crate::node::disk::NodeDisk;
 use crate::scenarios::members;
@@ -16,6 +16,8 @@ pub(crate) struct Testbed {
     world: World<TimedNode, Driver<Connections>, ()>,
     /// The connections that `stop_clients` ends.
     background: Vec<usize>,
+    /// A client's CPU time for each reply.
+    client_ns: u64,
 }
 
 impl Testbed {
@@ -49,8 +51,12 @@ impl Testbed {
             clients: Driver::new(Connections::default()).closing_connections(),
             observer: (),
         };
-        let mut bed = Testbed { world: World::new(setup, seed), background: Vec::new() };
+        let client_ns = model.host.map_or(0, |host| host.client_ns);
+        let mut bed = Testbed { world: World::new(setup, seed), background: Vec::new(), client_ns };
         bed.world.set_client_delay(model.client_rtt_ns / 2);
+        if let Some(host) = model.host {
+            bed.world.share_host(host.shared());
+        }
         bed.world.begin().map_err(Error::new)?;
         admin::wait_for_nodes(&mut bed)?;
         Ok(bed)
@@ -237,5 +243,14 @@ impl Cluster for Testbed {
 
     fn heal(&mut self) {
         self.world.mend();
+    }
+
+    fn cpu_time(&mut self) -> Result<CpuTime> {
+        let total =
+            |of: fn(Work) -> u64| self.nodes().into_iter().map(|node| of(self.work(node))).sum::<u64>();
+        Ok(CpuTime {
+            nodes_ns: Some(total(|work| work.busy_ns)),
+            clients_ns: total(|work| work.replies) * self.client_ns,
+        })
     }
 }

@@ -12,8 +12,8 @@ use crate::cluster::{self, Founding, Place, Plan};
 use crate::cmd::keyspace::render::{items, to_json};
 use crate::failure::Failure;
 use crate::fleet::{Event, Fleet};
-use crate::ports;
 use crate::regions::Spread;
+use crate::{ports, probe};
 
 const KEYS: usize = 10_000;
 pub(super) const VALUE: &[u8] = &[b'v'; 64];
@@ -173,9 +173,7 @@ impl Cluster {
     pub(super) fn cpu_seconds(&self) -> Option<f64> {
         let of_node = |address: String| {
             let info = self.call(&address, "INFO cpu").ok()?;
-            let field =
-                |name| info.as_str()?.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok());
-            Some(field("used_cpu_sys:")? + field("used_cpu_user:")?)
+            probe::cpu_seconds(info.as_str()?)
         };
         self.fleet.places().flat_map(Place::own_addresses).map(of_node).sum()
     }

@@ -8,9 +8,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use keypact_client::{ClientError, Connection, Timeouts};
-use keypact_lab::testbed::{self, Client, Cluster, Error, Launcher, Sample};
+use keypact_lab::testbed::{self, Client, Cluster, CpuTime, Error, Launcher, Sample};
 use keypact_node::Reads;
 use keypact_resp::Value;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::relay::Relays;
 use crate::cluster::{self, Place, Plan};
@@ -248,5 +249,20 @@ impl Cluster for Live<'_> {
 
     fn heal(&mut self) {
         self.relays.iter().for_each(|relays| relays.isolate(None));
+    }
+
+    fn cpu_time(&mut self) -> testbed::Result<CpuTime> {
+        let count = self.fleet.places().len() as u64;
+        let mut nodes = Vec::new();
+        for node in 1..=count {
+            let info = self.call(node, "INFO cpu")?;
+            nodes.push(info.as_bytes().and_then(|info| probe::cpu_seconds(str::from_utf8(info).ok()?)));
+        }
+        let mut time = CpuTime::default();
+        time.nodes_ns = nodes.into_iter().sum::<Option<f64>>().map(|seconds| (seconds * 1e9) as u64);
+        // The clients are threads of this process, which does nothing else while they run.
+        let own = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).map_err(Error::new)?;
+        time.clients_ns = own.as_nanos() as u64;
+        Ok(time)
     }
 }
