@@ -174,8 +174,8 @@ fn busy_cores(cores: usize) -> f64 {
     host.client_ns = 5 * MILLISECOND_NS;
     let mut world = World::new(setup, 1);
     world.share_host(host);
-    world.begin().unwrap();
-    world.run_until(SECOND_NS).unwrap();
+    world.begin().expect("the world starts");
+    world.run_until(SECOND_NS).expect("the run has no violation");
     let work = (1..=world.swarm().nodes as u64).map(|node| world.work(NodeId(node)));
     let busy_ns: u64 = work.map(|work| work.busy_ns + work.replies * host.client_ns).sum();
     busy_ns as f64 / SECOND_NS as f64
