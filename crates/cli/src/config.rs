@@ -354,6 +354,7 @@ impl File {
         };
         self.timeouts.apply(&mut config);
         self.limits.apply(&mut config);
+        config.options.has_fixed_transfer_rates = self.limits.has_transfer_rate();
         // A lower limit also lowers what the log and the frames must have room for.
         config.settings.node.value_limit_bytes =
             config.settings.node.value_limit_bytes.min(config.options.value_limit_bytes);

@@ -48,6 +48,9 @@ pub struct Options {
     pub join_token: Option<Token>,
     /// The rate at which this node sends snapshots to replicas that are being added.
     pub move_bytes_per_second: u64,
+    /// An operator has set the rate of moves or of checkpoints, so neither rises under a light load even if it equals its default.
+    #[doc(hidden)]
+    pub has_fixed_transfer_rates: bool,
     /// How long a script may run; 0 for one minute.
     pub script_time_limit_ms: u64,
     /// The size of each partition's table of `ONCE` tokens.
@@ -215,6 +218,7 @@ impl Default for Options {
             etcd: None,
             join_token: None,
             move_bytes_per_second: 50 << 20,
+            has_fixed_transfer_rates: false,
             script_time_limit_ms: 0,
             once_max_bytes: 256 << 20,
             feed_disk_bytes: 8 << 30,

@@ -204,6 +204,7 @@ impl Settings {
         node.location = options.location.clone();
         node.default_policy = options.default_policy.clone();
         node.move_bytes_per_second = options.move_bytes_per_second;
+        node.has_fixed_transfer_rates = options.has_fixed_transfer_rates;
         node.once_max_bytes = options.once_max_bytes;
         node.feed_disk_bytes = options.feed_disk_bytes / options.core_count();
         node.config.value_limit_bytes = node.config.value_limit_bytes.min(options.value_limit_bytes);

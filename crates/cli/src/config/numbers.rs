@@ -131,3 +131,9 @@ table! {
         handshakes: usize => settings.limits, "Incoming peer handshakes at a time.";
     }
 }
+
+impl LimitTable {
+    pub(super) fn has_transfer_rate(&self) -> bool {
+        self.move_bytes_per_second.is_some() || self.checkpoint_bytes_per_second.is_some()
+    }
+}

@@ -27,6 +27,19 @@ fn every_top_level_key_has_a_flag() {
 }
 
 #[test]
+fn a_configured_transfer_rate_is_fixed_even_if_it_equals_the_default() {
+    let rows = [
+        ("", false),
+        ("move_bytes_per_second = \"50MiB\"", true),
+        ("checkpoint_bytes_per_second = \"64MiB\"", true),
+    ];
+    for (line, is_fixed) in rows {
+        let config = read(&format!("{RIGHT}[limits]\n{line}\n")).unwrap();
+        assert_eq!(config.options.has_fixed_transfer_rates, is_fixed, "{line}");
+    }
+}
+
+#[test]
 fn flags_replace_keys_and_stay_text() {
     let flags = [
         flag("hold_ms", "7"),

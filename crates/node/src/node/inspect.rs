@@ -225,7 +225,7 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn transfer_speedup(&self) -> u64 {
-        budgets::transfer_speedup(self.shared.budgets.client_latency.cluster_load())
+        budgets::transfer_speedup(&self.shared.options, self.shared.budgets.client_latency.cluster_load())
     }
 
     /// Whether clients should be sent here: the node is a member, reaches keyspace `default`, and none of its replicas has stalled. Other

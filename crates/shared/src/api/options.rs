@@ -52,6 +52,9 @@ pub struct NodeOptions {
     pub external_catalog: bool,
     /// The rate at which this node sends snapshots to replicas that are being added, all together. The default rises under a light load.
     pub move_bytes_per_second: u64,
+    /// An operator has set the rate of moves or of checkpoints, so neither rises even if it equals its default.
+    #[doc(hidden)]
+    pub has_fixed_transfer_rates: bool,
     /// In a cluster with more groups than this, chain, leader-follower and gossip groups quiesce too, after twice that time.
     pub quiesce_all_above_groups: usize,
     /// The node's region, zone and host, for replica placement.
@@ -150,6 +153,7 @@ impl NodeOptions {
             cpu_clock: None,
             external_catalog: false,
             move_bytes_per_second: crate::resources::budgets::move_throttle::DEFAULT_BYTES_PER_SECOND,
+            has_fixed_transfer_rates: false,
             quiesce_all_above_groups: 100,
             location: Location::new("", ""),
             gateway: false,

@@ -21,17 +21,14 @@ pub(crate) const DEFAULT_BYTES_PER_SECOND: u64 = 50 << 20;
 
 /// The factor by which a transfer may exceed the default rates of its sender and its receiver, which are meant for a busy cluster.
 #[inline]
-pub fn transfer_speedup(cluster_load: Load) -> u64 {
-    match cluster_load {
-        Load::Light => 4,
-        Load::Heavy => 1,
-    }
+pub fn transfer_speedup(options: &NodeOptions, cluster_load: Load) -> u64 {
+    if cluster_load == Load::Light && !options.has_fixed_transfer_rates { 4 } else { 1 }
 }
 
 /// The limit on the rate of moves under this load. A rate that the operator has chosen always holds.
 pub fn move_bytes_per_second(options: &NodeOptions, cluster_load: Load) -> u64 {
     match options.move_bytes_per_second {
-        DEFAULT_BYTES_PER_SECOND => DEFAULT_BYTES_PER_SECOND * transfer_speedup(cluster_load),
+        DEFAULT_BYTES_PER_SECOND => DEFAULT_BYTES_PER_SECOND * transfer_speedup(options, cluster_load),
         chosen => chosen,
     }
 }
