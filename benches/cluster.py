@@ -97,7 +97,7 @@ def move(args: argparse.Namespace) -> Iterator[Row]:
         assert leader.call("KEYSPACE", "MOVE", "k", "0", str(source), str(target)) == "OK\n"
         while leader.call("KEYSPACE", "MOVES").strip():
             assert time.monotonic() < began + 300, "the move does not end"
-            time.sleep(0.5)
+            time.sleep(0.1)
         return time.monotonic() - began
 
     with cluster(args, "--nodes", "4") as nodes, ThreadPoolExecutor(1) as pool:
