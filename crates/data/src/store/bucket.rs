@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_growing_table_fills_each_size_class() {
-        let sizes = core::iter::successors(Some(900), |homes| Some(fill_size_class(homes + homes / 8)));
+        let sizes = core::iter::successors(Some(1_000), |homes| Some(fill_size_class(homes + homes / 8)));
         for (homes, kib) in sizes.skip(1).zip([20, 24, 28, 32, 40, 48, 56, 64]) {
             assert_eq!(homes + SPARE_SLOTS, (kib << 10) / size_of::<Slot>());
         }
