@@ -4,7 +4,7 @@ import os
 import re
 import subprocess
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
 
@@ -111,6 +111,20 @@ def add_metrics(metrics: dict[str, Metric], text: str) -> None:
             metric.labels = [label for label in re.findall(r'[{,](\w+)="', series.splitlines()[0]) if label != "le"]
 
 
+def change_until(node, is_seen: Callable[[], bool]) -> None:
+    """Changes a keyspace with more and more keys, until a copy lasts long enough."""
+    fill = "for n = 1, 10000 do redis.call('SET', KEYS[1] .. n, '') end"
+    assert call(node, *"KEYSPACE CREATE bulk REPLICAS 1 HOME us".split()) == "OK"
+    for attempt, replication in enumerate(["chain", "raft"] * 2):
+        for part in range(20 << attempt):
+            assert call(node, "EVAL", fill, 1, f"bulk:{attempt}:{part}:") is None
+        assert call(node, "KEYSPACE", "ALTER", "bulk", "REPLICATION", replication) == "OK"
+        wait_for(lambda: is_seen() or not call(node, "KEYSPACE", "MOVES"), "the change to end", 120)
+        if is_seen():
+            wait_for(lambda: not call(node, "KEYSPACE", "MOVES"), "the change to end", 120)
+            return
+
+
 def collect_metrics(nodes) -> dict[str, Metric]:
     """Turns on each feature that has metrics of its own, since only a series shows its labels."""
     metrics: dict[str, Metric] = {}
@@ -131,6 +145,7 @@ def collect_metrics(nodes) -> dict[str, Metric]:
     cursor = call(first, "FEED", "READ", "item", "$")[0]
     assert call(first, "FEED", "SAVE", "item", "search", cursor) == "OK"
     wait_for(lambda: "keypact_reader_staleness_seconds" not in lacking(), "a reader")
+    change_until(first, lambda: "keypact_change_remaining_seconds" not in lacking())
 
     # This change stays in progress, because the only replica that it could copy from is down.
     distant.kill()
