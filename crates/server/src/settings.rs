@@ -7,8 +7,10 @@ use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 
-use crate::disk::checkpoint_thread;
 use crate::{Identity, Options, ServeError};
+
+/// The default of `checkpoint_bytes_per_second`.
+pub(crate) const DEFAULT_CHECKPOINT_RATE: u64 = 64 << 20;
 
 /// All that [`crate::run`] must be told.
 #[derive(Debug)]
@@ -96,7 +98,7 @@ impl Default for Limits {
             frame_bytes: 64 << 20,
             handshake_ms: 2_000,
             handshakes: 64,
-            checkpoint_bytes_per_second: checkpoint_thread::DEFAULT_BYTES_PER_SECOND,
+            checkpoint_bytes_per_second: DEFAULT_CHECKPOINT_RATE,
             segment_bytes: 64 << 20,
             log_bytes: 1 << 30,
         }

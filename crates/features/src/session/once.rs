@@ -4,7 +4,6 @@ use keypact_data::Command;
 use keypact_data::once::{self, Token};
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
-use keypact_shared::env::Shared;
 use keypact_shared::env::burst::{fits_any_entry, is_plain};
 
 use super::scripts::{self, Resolved, Scripts};
@@ -20,13 +19,13 @@ pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Opti
 }
 
 /// The envelope of a `ONCE` that may be part of a burst, because it has a plain write. The `ONCE` must have its behaviour selected.
-pub fn plain_envelope(command: &Command, shared: &Shared) -> Option<Command> {
+pub fn plain_envelope(command: &Command, table_limit_bytes: u64) -> Option<Command> {
     let Ok((token, Some(write))) = once::parse(command) else { return None };
     // The short path finds a write that may need a meter by its version 5 mark, which an envelope does not show.
     if !is_plain(&write) || !write.spec().is_write() || write.is_version_5() {
         return None;
     }
-    let token = token.with_table_limit(shared.memory.token_table_bytes(&shared.options));
+    let token = token.with_table_limit(table_limit_bytes);
     let envelope = once::wrap(&token.bind(std::slice::from_ref(&write)), &write);
     fits_any_entry(&envelope).then_some(envelope)
 }

@@ -85,7 +85,8 @@ impl Node {
     #[inline(never)]
     fn wrap_in_burst(&mut self, session: SessionId, once: &mut Command, context: Context) -> Option<GroupId> {
         self.enter_burst(session, once, context)?;
-        let envelope = plain_envelope(once, &self.shared)?;
+        let table_limit_bytes = self.shared.memory.token_table_bytes(&self.shared.options);
+        let envelope = plain_envelope(once, table_limit_bytes)?;
         let group = self.group_of(&envelope, envelope.keys().next()?)?;
         *once = envelope;
         Some(group)

@@ -18,11 +18,11 @@ use keypact_storage::checkpoint_jobs::{CheckpointJobs, Received};
 use keypact_storage::{Checkpoints, Disk, Folder, RateLimit, StorageError};
 use tokio::sync::mpsc;
 
+use crate::settings::DEFAULT_CHECKPOINT_RATE;
+
 /// A job that writes waits until the disk has this much space.
 const JOB_BYTES: u64 = 2 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
-/// The default of `checkpoint_bytes_per_second`.
-pub(crate) const DEFAULT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Bytes that may be written at once.
 const BURST_BYTES: u64 = 256 << 10;
 
@@ -109,7 +109,7 @@ impl CheckpointThread {
             reads,
             hurries,
             speedup,
-            has_default_rate: bytes_per_second == DEFAULT_BYTES_PER_SECOND,
+            has_default_rate: bytes_per_second == DEFAULT_CHECKPOINT_RATE,
             is_rewriting,
             files,
             unfinished,

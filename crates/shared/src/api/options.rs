@@ -4,6 +4,9 @@ use keypact_catalog::{CLUSTER_NODES_MAX, CLUSTER_VERSION, Catalog, Eviction, Fea
 
 use crate::api::config::{ConfigError, NodeConfig};
 
+/// The default of `move_bytes_per_second`.
+pub(crate) const DEFAULT_MOVE_RATE: u64 = 50 << 20;
+
 /// A node's settings. Start from [`NodeOptions::new`] and assign fields.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -152,7 +155,7 @@ impl NodeOptions {
             slow_node_ms: 50,
             cpu_clock: None,
             external_catalog: false,
-            move_bytes_per_second: crate::resources::budgets::move_throttle::DEFAULT_BYTES_PER_SECOND,
+            move_bytes_per_second: DEFAULT_MOVE_RATE,
             has_fixed_transfer_rates: false,
             quiesce_all_above_groups: 100,
             location: Location::new("", ""),

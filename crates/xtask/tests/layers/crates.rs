@@ -80,7 +80,7 @@ const CONTROLLER: Crate = Crate {
     name: "controller",
     layers: &[Layer::new(
         FEATURE_LAYER,
-        "commands controller groups leader leases membership message placement relocation reports stops uplink",
+        "commands controller forecast groups leader leases membership message placement relocation reports stops uplink",
     )
     .with_cycles_of(10)],
     includes_tests: true,

@@ -11,13 +11,11 @@ use keypact_support::units::MS;
 use super::background::WAIT_NS_MAX;
 use super::{CHUNK_BYTES, Load};
 use crate::api::io::NodeIo;
-use crate::api::options::NodeOptions;
+use crate::api::options::{DEFAULT_MOVE_RATE, NodeOptions};
 use crate::timers::{TimerKey, Timers};
 
 /// Unused bandwidth is kept for this long, which makes up for late timers.
 const BURST_NS: u64 = 20 * MS;
-/// The default of `move_bytes_per_second`.
-pub(crate) const DEFAULT_BYTES_PER_SECOND: u64 = 50 << 20;
 
 /// The factor by which a transfer may exceed the default rates of its sender and its receiver, which are meant for a busy cluster.
 #[inline]
@@ -28,7 +26,7 @@ pub fn transfer_speedup(options: &NodeOptions, cluster_load: Load) -> u64 {
 /// The limit on the rate of moves under this load. A rate that the operator has chosen always holds.
 pub fn move_bytes_per_second(options: &NodeOptions, cluster_load: Load) -> u64 {
     match options.move_bytes_per_second {
-        DEFAULT_BYTES_PER_SECOND => DEFAULT_BYTES_PER_SECOND * transfer_speedup(options, cluster_load),
+        DEFAULT_MOVE_RATE => DEFAULT_MOVE_RATE * transfer_speedup(options, cluster_load),
         chosen => chosen,
     }
 }
