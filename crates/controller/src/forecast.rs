@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 
-use crate::controller::{MILLISECOND_NS, SECOND_NS};
+use keypact_support::units::MS;
 
+const SECOND_NS: u64 = 1_000 * MS;
 /// The rate is the mean over this long.
 const WINDOW_NS: u64 = 10 * SECOND_NS;
 /// Background work pauses once a second, so a shorter time gives no rate.
 const SPAN_NS_MIN: u64 = SECOND_NS;
 /// Samples are at least this far apart, which bounds their number.
-const SAMPLE_NS_MIN: u64 = 200 * MILLISECOND_NS;
+const SAMPLE_NS_MIN: u64 = 200 * MS;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
