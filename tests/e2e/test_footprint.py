@@ -103,8 +103,7 @@ def allows_huge_pages(pid):
 
 
 @pytest.mark.skipif(not Path("/sys/kernel/mm/transparent_hugepage").exists(), reason="the system has no huge pages")
-def test_the_heap_gets_huge_pages_once_the_node_has_work(node):
-    assert small_page_bytes(node) > 0
-    assert allows_huge_pages(node.process.pid) == allows_huge_pages("self")
+def test_only_the_start_of_the_heap_has_small_pages(node):
     assert node("SET", "k", b"v" * (5 * MIB)) == "OK"
-    wait_for(lambda: small_page_bytes(node) == 0, "huge pages")
+    assert allows_huge_pages(node.process.pid) == allows_huge_pages("self")
+    assert 0 < small_page_bytes(node) <= 32 * MIB

@@ -93,7 +93,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    pages::postpone_huge_pages();
+    pages::limit_huge_pages();
     let command = invocation::parse::<Arguments>().command;
     // The supervisor has already warned for its cores.
     if !matches!(&command, Command::Serve(serve) if serve.is_core()) {

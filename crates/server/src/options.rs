@@ -102,9 +102,6 @@ pub struct Options {
     /// Called on each new worker, for the allocator to let other threads reuse what that one frees.
     #[doc(hidden)]
     pub share_memory: Option<fn()>,
-    /// Called when the node is first busy, for the allocator to prefer speed to a small size.
-    #[doc(hidden)]
-    pub on_first_load: Option<fn()>,
     /// With certificates, all ports accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
@@ -243,7 +240,6 @@ impl Default for Options {
             release_memory: None,
             purge_memory: None,
             share_memory: None,
-            on_first_load: None,
             tls: None,
             disk_reserve_bytes: None,
             parameters: Parameters::default(),

@@ -1,59 +1,34 @@
-//! Keeps the resident memory of a little-used process small, on Linux. Every call here is advice, whose refusal only costs memory or speed.
+//! Keeps the resident memory of a process small, on Linux. Every call here is advice, whose refusal only costs memory or speed.
 //!
 //! The allocator asks for huge pages, and spreads its size classes and threads over many of them. Each is resident and zeroed as a whole
-//! at its first use. So the start of the heap has small pages until the node has work.
+//! at its first use. About half of the heap's start stays unused even under load, so that part has small pages.
 
 #[cfg(target_os = "linux")]
 mod before_main;
 
+use std::fs;
 use std::ops::Range;
-use std::sync::OnceLock;
-use std::{fs, thread};
 
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// An idle node's allocations lie within this much of the heap.
 const HEAP_START_BYTES: usize = 32 << 20;
 
-/// The addresses that have small pages for now.
-static HEAP_START: OnceLock<Range<usize>> = OnceLock::new();
-
 #[derive(Clone, Copy)]
 enum Advice {
     SmallPages,
-    HugePages,
-    /// Replace small pages by huge ones at once.
-    Collapse,
     /// Only for pages that equal their file's.
     Unmap,
 }
 
 /// Call it first in `main`. It gives the start of the heap small pages, and allows huge ones elsewhere.
-pub(crate) fn postpone_huge_pages() {
+pub(crate) fn limit_huge_pages() {
     let first_block = std::hint::black_box(Box::new(0_u8));
     let address = std::ptr::from_ref(&*first_block).addr();
     // The allocator's own tables lie in front of that block.
     let start = (address - address % HUGE_PAGE_BYTES).saturating_sub(HUGE_PAGE_BYTES);
-    advise(HEAP_START.get_or_init(|| start..start + HEAP_START_BYTES), Advice::SmallPages);
+    advise(&(start..start + HEAP_START_BYTES), Advice::SmallPages);
     #[cfg(target_os = "linux")]
     before_main::allow_huge_pages();
-}
-
-/// Gives the start of the heap the huge pages that the rest has.
-pub(crate) fn use_huge_pages() {
-    let Some(heap_start) = HEAP_START.get() else { return };
-    let collapse = move || {
-        advise(heap_start, Advice::HugePages);
-        // A collapse ignores the system's setting.
-        let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-        if setting.is_ok_and(|setting| !setting.contains("[never]")) {
-            // A collapse ends at the first huge page's range that is unused.
-            for start in heap_start.clone().step_by(HUGE_PAGE_BYTES) {
-                advise(&(start..start + HUGE_PAGE_BYTES), Advice::Collapse);
-            }
-        }
-    };
-    // The kernel may have to compact memory first, for which the node must not wait.
-    let _ = thread::Builder::new().name("huge pages".to_owned()).spawn(collapse);
 }
 
 /// Unmaps the code and constants that the process has used so far. Most served only to load it and to read its settings. They stay in
@@ -93,15 +68,11 @@ fn parse_range(text: &str) -> Option<Range<usize>> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "madvise has no safe wrapper for memory that the caller has not mapped")]
 fn advise(range: &Range<usize>, advice: Advice) {
-    /// Linux 6.1 has added it, and `libc` does not define it for musl.
-    const MADV_COLLAPSE: libc::c_int = 25;
     if keypact_server::internal::is_portable() {
         return;
     }
     let advice = match advice {
         Advice::SmallPages => libc::MADV_NOHUGEPAGE,
-        Advice::HugePages => libc::MADV_HUGEPAGE,
-        Advice::Collapse => MADV_COLLAPSE,
         Advice::Unmap => libc::MADV_DONTNEED,
     };
     // SAFETY: no advice changes what the memory reads as. The size of pages is invisible, and unmapped pages return from their file.

@@ -6,7 +6,6 @@ pub(crate) mod counting;
 mod defragment;
 pub(crate) mod engine;
 mod files;
-mod first_load;
 mod gateway;
 mod gathering;
 mod io;
@@ -256,7 +255,6 @@ fn serve(
         engine.start_event_loop(news);
         engine.start_heartbeats();
         engine.spawn("space", engine.clone().watch_space(directory));
-        engine.spawn("first load", engine.clone().await_first_load());
         engine.spawn("defragmentation", engine.clone().defragment());
         engine.spawn("repairs", engine.clone().repair_files());
         engine.spawn("checkpoints", engine.clone().receive_disk_answers(checkpoint_answers));

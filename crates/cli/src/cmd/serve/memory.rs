@@ -11,7 +11,6 @@ pub(super) fn attach(options: &mut keypact_server::Options) {
     options.release_memory = Some(release);
     options.purge_memory = Some(purge);
     options.share_memory = Some(share);
-    options.on_first_load = Some(crate::pages::use_huge_pages);
 }
 
 /// By default, mimalloc returns only whole huge pages, and only after four times its delay. One key would then keep 2 MiB resident. An
