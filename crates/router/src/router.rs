@@ -146,7 +146,7 @@ pub struct Router {
 
 impl Router {
     #[inline]
-    pub fn connections(&self) -> &Connections {
+    pub(crate) fn connections(&self) -> &Connections {
         &self.connections
     }
 

@@ -74,6 +74,24 @@ pub(crate) fn reparse(text: &[u8]) -> Option<Command> {
     Command::parse(arguments).ok()
 }
 
+/// Fills `keys` with those of the commands that `split` recognizes at the start of `bytes`, and returns their number.
+#[inline(always)]
+fn collect_keys<'a>(
+    mut bytes: &'a [u8],
+    split: impl Fn(&'a [u8]) -> Option<(&'a [u8], &'a [u8])>,
+    keys: &mut [&'a [u8]],
+) -> usize {
+    let mut count = 0;
+    while count < keys.len()
+        && let Some((key, rest)) = split(bytes)
+    {
+        keys[count] = key;
+        bytes = rest;
+        count += 1;
+    }
+    count
+}
+
 /// Splits a complete `GET` off the start of `bytes`. Returns its key and the rest. Malformed input may pass for one.
 #[inline(always)]
 fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -423,15 +441,7 @@ impl Input {
     /// prefetching: the parser decides what the commands are.
     #[inline]
     pub(crate) fn upcoming_gets<'a>(&'a self, keys: &mut [&'a [u8]]) -> usize {
-        let mut count = 0;
-        let mut unparsed = &self.buffer[..];
-        while count < keys.len()
-            && let Some((key, rest)) = split_get(unparsed)
-        {
-            keys[count] = key;
-            unparsed = rest;
-            count += 1;
-        }
+        let mut count = collect_keys(&self.buffer, split_get, keys);
         for (place, key) in keys[count..].iter_mut().zip(self.ahead.upcoming_gets()) {
             *place = key;
             count += 1;
@@ -442,16 +452,7 @@ impl Input {
     /// The same for any commands. It takes the first argument for the key, which is true of all that take the short path.
     #[inline]
     pub(crate) fn upcoming_keys<'a>(&'a self, keys: &mut [&'a [u8]]) -> usize {
-        let mut count = 0;
-        let mut unparsed = &self.buffer[..];
-        while count < keys.len()
-            && let Some((key, rest)) = split_command(unparsed)
-        {
-            keys[count] = key;
-            unparsed = rest;
-            count += 1;
-        }
-        count
+        collect_keys(&self.buffer, split_command, keys)
     }
 
     /// The name of the next command, if that has arrived. Only a hint, too.

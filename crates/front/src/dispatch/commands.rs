@@ -36,7 +36,7 @@ use crate::text::redaction::redacted;
 
 /// While commands are dispatched, the clock is read at least this often.
 const COMMANDS_PER_CLOCK_READING: u32 = 64;
-/// The keys of this many pipelined `GET` commands are prefetched together.
+/// This many pipelined commands are prefetched together.
 const PREFETCH_KEYS: usize = 16;
 
 /// What is left for dispatching in this batch.
@@ -60,13 +60,13 @@ impl Budget {
 #[inline(never)]
 fn prefetch(node: &Node, connection: &Connection) {
     let mut keys = [&[][..]; PREFETCH_KEYS];
-    if node.has_many_groups() {
-        let count = connection.input.upcoming_keys(&mut keys);
-        node.prefetch_streams(connection.id, connection.profile.database, &keys[..count]);
-    }
-    let count = connection.input.upcoming_gets(&mut keys);
+    let gets = connection.input.upcoming_gets(&mut keys);
+    let count = match gets < keys.len() && node.has_many_groups() {
+        true => connection.input.upcoming_keys(&mut keys).max(gets),
+        false => gets,
+    };
     if count > 1 {
-        node.prefetch(connection.profile.database, &keys[..count]);
+        node.prefetch_pipeline(connection.id, connection.profile.database, &keys[..count], gets);
     }
 }
 

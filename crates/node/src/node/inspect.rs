@@ -100,7 +100,7 @@ impl Node {
         self.plane.groups.get(group)?.core.raft()
     }
 
-    /// Whether the cluster has so many groups that [`Node::prefetch_streams`] saves time.
+    /// Whether the cluster has so many groups that [`Node::prefetch_pipeline`] saves time for other commands than `GET`.
     #[doc(hidden)]
     #[must_use]
     #[inline]
@@ -108,11 +108,13 @@ impl Node {
         self.shared.has_many_groups()
     }
 
-    /// Loads what the router needs for a connection's commands with these keys into the processor's cache. This is only a hint.
+    /// Loads what a connection's next commands need into the processor's cache. They have these keys, and the first `reads` of them read.
     #[doc(hidden)]
-    pub fn prefetch_streams(&self, session: SessionId, database: u8, keys: &[&[u8]]) {
-        let groups = keys.iter().filter_map(|key| self.catalog().resolve(database, key));
-        self.plane.router.connections().prefetch(groups.map(|group| (session, group)));
+    pub fn prefetch_pipeline(&self, session: SessionId, database: u8, keys: &[&[u8]], reads: usize) {
+        match self.has_many_groups() {
+            true => self.plane.prefetch_pipeline(self.catalog(), (session, database), keys, reads),
+            false => self.prefetch(database, &keys[..reads]),
+        }
     }
 
     /// Loads the entries of keys that are about to be read into the processor's cache, if this node leads their partition. This is only a hint.

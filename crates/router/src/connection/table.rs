@@ -32,7 +32,7 @@ impl Connections {
 
     /// Requests these streams and their commands for the processor's cache, so that the misses overlap.
     #[inline]
-    pub fn prefetch(&self, streams: impl Iterator<Item = (SessionId, GroupId)>) {
+    pub(crate) fn prefetch(&self, streams: impl Iterator<Item = (SessionId, GroupId)>) {
         let found = streams.filter_map(|(session, group)| self.get(&session)?.streams.get(group));
         let streams: SmallVec<[&Stream; 16]> = found.inspect(|stream| prefetch::value(*stream)).collect();
         for stream in streams {

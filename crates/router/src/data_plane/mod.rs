@@ -6,7 +6,7 @@ mod queries;
 mod relay;
 mod slowness;
 
-use keypact_catalog::{CATALOG, DEFAULT, Feature};
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature};
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::{
@@ -25,6 +25,7 @@ use keypact_shared::wire::overlay::OverlayFrame;
 use keypact_shared::wire::{Frame, PeerFrame, Signal, Token, accesses};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
+use smallvec::SmallVec;
 
 use crate::connection::accesses::local_figures;
 use crate::inbound::Inbound;
@@ -109,6 +110,22 @@ impl DataPlane {
                 None => return,
             }
         }
+    }
+
+    /// Requests the streams of a connection's next commands for the processor's cache, and the entries of the first `reads` keys.
+    pub fn prefetch_pipeline(
+        &self,
+        catalog: &Catalog,
+        (session, database): (SessionId, u8),
+        keys: &[&[u8]],
+        reads: usize,
+    ) {
+        let mut routed: SmallVec<[(GroupId, &[u8]); LOOK_AHEAD]> = SmallVec::new();
+        for key in keys {
+            routed.extend(catalog.resolve(database, key).map(|group| (group, *key)));
+        }
+        self.router.connections().prefetch(routed.iter().map(|(group, _)| (session, *group)));
+        self.groups.prefetch(routed.iter().take(reads).copied());
     }
 
     /// Requests the streams of the first completions for the processor's cache. One group's commit rarely brings more.
