@@ -13,6 +13,18 @@ pub fn value<T>(value: &T) {
     at(value);
 }
 
+/// Requests the first and the last line of a short string. Where there are no requests, it loads them, which still overlaps the misses.
+#[inline(always)]
+pub(crate) fn ends(bytes: &[u8]) {
+    for byte in [bytes.first(), bytes.last()].into_iter().flatten() {
+        if cfg!(target_arch = "x86_64") {
+            line(byte);
+        } else {
+            std::hint::black_box(*byte);
+        }
+    }
+}
+
 /// Requests the first item of a queue. In a queue that was [rewound](pop_front), that is also where the next item will be.
 #[inline(always)]
 pub fn front<T>(queue: &VecDeque<T>) {

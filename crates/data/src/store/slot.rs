@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use self::payload::Payload;
 use crate::containers::text::{PagedText, Text};
+use crate::prefetch;
 use crate::values::Kind;
 use crate::values::collection::{Collection, Stored};
 
@@ -89,13 +90,12 @@ const fn prefix_bytes(has_deadline: bool, has_long_key: bool) -> usize {
     has_deadline as usize * DEADLINE_BYTES + has_long_key as usize * size_of::<u32>()
 }
 
-/// Loads the slots' allocations into the processor's cache, overlapping the misses.
+/// Requests the slots' allocations for the processor's cache, so that the misses overlap.
+#[inline]
 pub(crate) fn prefetch(slots: &[&Slot]) {
-    let ends = slots
-        .iter()
-        .map(|slot| slot.parts())
-        .map(|(key, value)| key.first().unwrap_or(&0) ^ value.last().unwrap_or(&0));
-    core::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
+    for slot in slots {
+        prefetch::ends(slot.bytes());
+    }
 }
 
 impl Slot {
@@ -248,6 +248,12 @@ impl Slot {
     #[inline]
     pub(crate) fn is_string(&self) -> bool {
         self.kind_code() == Kind::String as usize
+    }
+
+    /// The allocation that has the key.
+    #[inline(always)]
+    fn bytes(&self) -> &[u8] {
+        self.payload.as_small().unwrap_or_else(|| self.payload.as_large().map_or(&[], |large| &large.data))
     }
 
     /// The key and the inline value; the latter is empty for a paged value.
