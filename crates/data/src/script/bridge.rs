@@ -1,4 +1,5 @@
-//! The calls from Lua that every script makes: the interrupt, `redis.call` and the fetch of `KEYS` and `ARGV`.
+//! The calls from Lua that every script makes: the interrupt, `redis.call` and the fetch of `KEYS` and `ARGV`. Libraries build their
+//! larger results here too.
 //!
 //! They use Luau's C API directly. `mlua`'s safe wrappers take a lock, a registry reference and a protected call for each value, which
 //! cost more than the commands themselves. Luau raises errors as C++ exceptions, so they unwind through these frames and run destructors.
@@ -105,7 +106,7 @@ unsafe extern "C-unwind" fn interrupt(state: *mut ffi::lua_State, collector_phas
     if collector_phase < 0 {
         // SAFETY: Luau calls this with a running thread.
         let stack = unsafe { Stack::new(state) };
-        stack.stop_unless(stack.bridge.budget.check());
+        stack.check_budget();
     }
 }
 
@@ -146,12 +147,18 @@ unsafe extern "C-unwind" fn inputs(state: *mut ffi::lua_State) -> c_int {
     2
 }
 
+/// The value that `push` adds to a stack. Nothing in `push` may panic.
+pub(super) fn build(lua: &Lua, push: impl FnOnce(Stack<'_>)) -> mlua::Result<mlua::Value> {
+    // SAFETY: `mlua` runs the closure as a C function in a protected call, and the stack does not outlive it.
+    unsafe { lua.exec_raw((), |state| push(Stack::new(state))) }
+}
+
 /// The stack of a callback.
 ///
 /// Invariant: each `push_` method adds exactly one value, and there is room for it. A C function starts with 20 free slots, and each new
 /// table reserves those for one entry.
 #[derive(Clone, Copy)]
-struct Stack<'a> {
+pub(super) struct Stack<'a> {
     state: *mut ffi::lua_State,
     bridge: &'a Bridge,
 }
@@ -175,7 +182,7 @@ impl<'a> Stack<'a> {
     }
 
     #[cold]
-    fn raise(self, message: &str) -> ! {
+    pub(super) fn raise(self, message: &str) -> ! {
         // SAFETY: an interrupt has no free slots, so one is made first. Callbacks run in protected calls.
         unsafe {
             ffi::lua_rawcheckstack(self.state, 1);
@@ -193,6 +200,12 @@ impl<'a> Stack<'a> {
     #[inline]
     fn stop_unless(self, check: mlua::Result<()>) {
         check.unwrap_or_else(|error| self.raise(&error.to_string()))
+    }
+
+    /// Stops a script that has exceeded a limit.
+    #[inline]
+    pub(super) fn check_budget(self) {
+        self.stop_unless(self.bridge.budget.check());
     }
 
     /// The callback's arguments from position `first` on; `None` if one is neither a string nor a number.
@@ -251,22 +264,22 @@ impl<'a> Stack<'a> {
         buffer.reserve_exact(more);
     }
 
-    fn push_nil(self) {
+    pub(super) fn push_nil(self) {
         // SAFETY: by the invariant.
         unsafe { ffi::lua_pushnil(self.state) }
     }
 
-    fn push_boolean(self, truth: bool) {
+    pub(super) fn push_boolean(self, truth: bool) {
         // SAFETY: by the invariant.
         unsafe { ffi::lua_pushboolean(self.state, truth.into()) }
     }
 
-    fn push_number(self, number: f64) {
+    pub(super) fn push_number(self, number: f64) {
         // SAFETY: by the invariant.
         unsafe { ffi::lua_pushnumber(self.state, number) }
     }
 
-    fn push_string(self, text: &[u8]) {
+    pub(super) fn push_string(self, text: &[u8]) {
         // SAFETY: by the invariant. Luau copies the bytes.
         unsafe { ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len()) };
     }
@@ -286,7 +299,7 @@ impl<'a> Stack<'a> {
         self.push_table(items.size_hint().0, 0);
         for (index, item) in (1..).zip(items) {
             if index % UNCHECKED_ITEMS == 0 {
-                self.stop_unless(self.bridge.budget.check());
+                self.check_budget();
             }
             push(item);
             // SAFETY: the table lies below the value.
@@ -303,15 +316,22 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_rawset(self.state, -3) }
     }
 
-    fn push_map(self, pairs: &mut dyn Iterator<Item = (&Reply, &Reply)>) {
+    /// A table with a field for each item. `push` adds its key, and then its value.
+    pub(super) fn push_fields<T>(self, items: impl Iterator<Item = T>, mut push: impl FnMut(T)) {
         self.push_table(0, 0);
-        for (key, value) in pairs {
-            self.stop_unless(self.bridge.budget.check());
-            self.push_reply(key, true);
-            self.push_reply(value, true);
+        for item in items {
+            push(item);
             // SAFETY: the table lies below the key and the value.
             unsafe { ffi::lua_rawset(self.state, -3) }
         }
+    }
+
+    fn push_map(self, pairs: &mut dyn Iterator<Item = (&Reply, &Reply)>) {
+        self.push_fields(pairs, |(key, value)| {
+            self.check_budget();
+            self.push_reply(key, true);
+            self.push_reply(value, true);
+        });
     }
 
     /// Converts by Redis's rules. `resp3`: the script called `redis.setresp(3)`.

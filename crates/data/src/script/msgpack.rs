@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 use rmp::{Marker, encode};
 
+use super::bridge::{self, Stack};
 use super::convert::as_number;
 use super::json::array_shape;
 use super::limits::{Budget, MAX_RESULTS};
@@ -26,14 +27,13 @@ pub(super) fn library(lua: &Lua, budget: &Arc<Budget>) -> Result<Table> {
     };
     table.set("pack", lua.create_function(pack_all)?)?;
     for name in ["unpack", "unpack_one", "unpack_limit"] {
-        let budget = Arc::clone(budget);
         let function = move |lua: &Lua, (text, first, second): (LuaString, Option<usize>, Option<usize>)| {
             let (limit, offset) = match name {
                 "unpack" => (None, None),
                 "unpack_one" => (Some(1), first),
                 _ => (first, second),
             };
-            unpack(lua, &text.as_bytes(), limit, offset.unwrap_or(0), &budget)
+            unpack(lua, &text.as_bytes(), limit, offset.unwrap_or(0))
         };
         table.set(name, lua.create_function(function)?)?;
     }
@@ -82,16 +82,10 @@ fn pack_table(table: &Table, depth: usize, out: &mut Vec<u8>, budget: &Budget) -
 }
 
 /// With a limit, the first result is the offset of the next value, or -1 at the end.
-fn unpack(
-    lua: &Lua,
-    text: &[u8],
-    limit: Option<usize>,
-    offset: usize,
-    budget: &Budget,
-) -> Result<MultiValue> {
+fn unpack(lua: &Lua, text: &[u8], limit: Option<usize>, offset: usize) -> Result<MultiValue> {
     let beyond =
         || Error::runtime(format!("Start offset {offset} greater than input length {}.", text.len()));
-    let mut decoder = Decoder { lua, rest: text.get(offset..).ok_or_else(beyond)?, budget };
+    let mut decoder = Decoder { rest: text.get(offset..).ok_or_else(beyond)? };
     let mut values = MultiValue::new();
     while !decoder.rest.is_empty() && limit.is_none_or(|limit| values.len() < limit) {
         if values.len() == MAX_RESULTS {
@@ -99,7 +93,7 @@ fn unpack(
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
         }
-        values.push_back(decoder.value(0)?);
+        values.push_back(bridge::build(lua, |stack| decoder.push_value(stack, 0))?);
     }
     if limit.is_some() {
         let next = if decoder.rest.is_empty() { -1.0 } else { (text.len() - decoder.rest.len()) as f64 };
@@ -108,65 +102,65 @@ fn unpack(
     Ok(values)
 }
 
+/// Puts values straight on the interpreter's stack. Bad input raises an error there.
 struct Decoder<'a> {
-    lua: &'a Lua,
     rest: &'a [u8],
-    budget: &'a Budget,
 }
 
 impl<'a> Decoder<'a> {
-    fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        self.rest.split_off(..length).ok_or_else(|| Error::runtime("Missing bytes in input."))
+    fn take(&mut self, stack: Stack<'_>, length: usize) -> &'a [u8] {
+        self.rest.split_off(..length).unwrap_or_else(|| stack.raise("Missing bytes in input."))
     }
 
     /// The number or length that belongs to a marker.
-    fn operand(&mut self, marker: Marker) -> Result<u64> {
+    fn operand(&mut self, stack: Stack<'_>, marker: Marker) -> u64 {
         use Marker::*;
         let width = match marker {
-            FixPos(n) | FixStr(n) | FixArray(n) | FixMap(n) => return Ok(n.into()),
+            FixPos(n) | FixStr(n) | FixArray(n) | FixMap(n) => return n.into(),
             U8 | I8 | Str8 | Bin8 => 1,
             U16 | I16 | Str16 | Bin16 | Array16 | Map16 => 2,
             U32 | I32 | F32 | Str32 | Bin32 | Array32 | Map32 => 4,
             U64 | I64 | F64 => 8,
             _ => 0,
         };
-        Ok(self.take(width)?.iter().fold(0, |number, &byte| number << 8 | u64::from(byte)))
+        self.take(stack, width).iter().fold(0, |number, &byte| number << 8 | u64::from(byte))
     }
 
-    fn value(&mut self, depth: usize) -> Result<Value> {
+    fn push_value(&mut self, stack: Stack<'_>, depth: usize) {
         use Marker::*;
-        self.budget.check()?;
-        let marker = Marker::from_u8(self.take(1)?[0]);
-        let operand = self.operand(marker)?;
-        Ok(match marker {
-            Null => Value::Nil,
-            True | False => Value::Boolean(marker == True),
-            FixPos(_) | U8 | U16 | U32 | U64 => Value::Number(operand as f64),
-            FixNeg(number) => Value::Number(number.into()),
-            I8 => Value::Number((operand as i8).into()),
-            I16 => Value::Number((operand as i16).into()),
-            I32 => Value::Number((operand as i32).into()),
-            I64 => Value::Number(operand as i64 as f64),
-            F32 => Value::Number(f32::from_bits(operand as u32).into()),
-            F64 => Value::Number(f64::from_bits(operand)),
+        stack.check_budget();
+        let marker = Marker::from_u8(self.take(stack, 1)[0]);
+        let operand = self.operand(stack, marker);
+        match marker {
+            Null => stack.push_nil(),
+            True | False => stack.push_boolean(marker == True),
+            FixPos(_) | U8 | U16 | U32 | U64 => stack.push_number(operand as f64),
+            FixNeg(number) => stack.push_number(number.into()),
+            I8 => stack.push_number((operand as i8).into()),
+            I16 => stack.push_number((operand as i16).into()),
+            I32 => stack.push_number((operand as i32).into()),
+            I64 => stack.push_number(operand as i64 as f64),
+            F32 => stack.push_number(f32::from_bits(operand as u32).into()),
+            F64 => stack.push_number(f64::from_bits(operand)),
             FixStr(_) | Str8 | Str16 | Str32 | Bin8 | Bin16 | Bin32 => {
-                Value::String(self.lua.create_string(self.take(operand as usize)?)?)
+                stack.push_string(self.take(stack, operand as usize))
             }
-            FixArray(_) | Array16 | Array32 => self.table(operand, false, depth + 1)?,
-            FixMap(_) | Map16 | Map32 => self.table(operand, true, depth + 1)?,
-            _ => return Err(Error::runtime("Bad data format in input.")),
-        })
+            FixArray(_) | Array16 | Array32 => self.push_table(stack, operand, false, depth + 1),
+            FixMap(_) | Map16 | Map32 => self.push_table(stack, operand, true, depth + 1),
+            _ => stack.raise("Bad data format in input."),
+        }
     }
 
-    fn table(&mut self, length: u64, has_keys: bool, depth: usize) -> Result<Value> {
+    fn push_table(&mut self, stack: Stack<'_>, length: u64, has_keys: bool, depth: usize) {
         if depth > MAX_UNPACK_DEPTH {
-            return Err(Error::runtime("MessagePack input is nested too deeply."));
+            stack.raise("MessagePack input is nested too deeply.");
         }
-        let table = self.lua.create_table()?;
-        for index in 1..=length {
-            let key = if has_keys { self.value(depth)? } else { Value::Number(index as f64) };
-            table.raw_set(key, self.value(depth)?)?;
-        }
-        Ok(Value::Table(table))
+        stack.push_fields(1..=length, |index| {
+            match has_keys {
+                true => self.push_value(stack, depth),
+                false => stack.push_number(index as f64),
+            }
+            self.push_value(stack, depth);
+        });
     }
 }
