@@ -226,11 +226,7 @@ impl Engine {
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
         let part_bytes = environment.capacity().map_or(usize::MAX, |capacity| capacity.part_bytes);
         let (parts, entry) = host.partition.end_evaluation_in_parts(part_bytes);
-        if !self.allowance.is_brief() || meter::is_running() {
-            // A brief attempt would have to leave this to a second one.
-            self.vm.take_if(|vm| vm.is_full());
-            self.vm.iter_mut().for_each(|vm| vm.shrink());
-        }
+        self.free_garbage();
         Evaluation {
             replies,
             entry,
@@ -244,6 +240,14 @@ impl Engine {
             log,
             has_timed_out: self.has_timed_out,
             has_exceeded_limit: self.has_exceeded_limit,
+        }
+    }
+
+    /// Frees what a batch has left in the interpreter. A brief attempt has no time for that.
+    fn free_garbage(&mut self) {
+        if !self.allowance.is_brief() || meter::is_running() {
+            self.vm.take_if(|vm| vm.is_full());
+            self.vm.iter_mut().for_each(|vm| vm.shrink());
         }
     }
 
