@@ -212,8 +212,11 @@ fn watch_ns(store: &Store, carrier: &Command) -> f64 {
 
 /// A `ONCE` envelope. A repeat decodes the stored reply instead of running the command.
 pub(crate) fn once(meter: &Meter<'_>) -> Estimate {
-    let stored = crate::entry::once::stored_reply_bytes(meter.store, meter.at_ms, meter.argument(1));
-    Ok(carrier(meter)?.max(stored as f64 * LOADED_BYTE))
+    let first_ns = carrier(meter)?;
+    let negligible_bytes = (first_ns / LOADED_BYTE) as usize;
+    let stored =
+        crate::entry::once::stored_reply_bytes(meter.store, meter.at_ms, meter.argument(1), negligible_bytes);
+    Ok(first_ns.max(stored as f64 * LOADED_BYTE))
 }
 
 /// Two-phase commit records. A commit applies the operations that were prepared.

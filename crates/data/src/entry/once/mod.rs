@@ -162,13 +162,16 @@ pub(crate) fn check(view: &View<'_>, token: &Token) -> Option<Value> {
     }
 }
 
-/// The size of the reply that a repeat with this encoded token would decode; 0 if there is none.
-pub(crate) fn stored_reply_bytes(store: &crate::store::Store, at_ms: u64, token: &[u8]) -> usize {
+/// The size of the reply that a repeat with this encoded token would decode. It is 0 if there is none, and may be 0 up to `negligible_bytes`.
+pub(crate) fn stored_reply_bytes(
+    store: &crate::store::Store,
+    at_ms: u64,
+    token: &[u8],
+    negligible_bytes: usize,
+) -> usize {
     match Token::from_bytes(token).filter(|token| !token.is_first_send()) {
         Some(token) if token.is_stream() => store.streams.record_bytes(&token),
-        Some(token) => {
-            store.tokens.find(token.name(), at_ms, &store.scope).map_or(0, |record| record.reply.len())
-        }
+        Some(token) => store.tokens.reply_bytes(token.name(), at_ms, &store.scope, negligible_bytes),
         None => 0,
     }
 }

@@ -138,6 +138,8 @@ pub(crate) struct Tokens {
     index: Vec<HashTable<IndexEntry>>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
+    /// No record's reply is longer.
+    longest_reply_bytes: usize,
     /// The records of the open evaluation, by token.
     pub(crate) trial: Tree,
 }
@@ -145,7 +147,18 @@ pub(crate) struct Tokens {
 impl Tokens {
     pub(crate) fn new(hasher: KeyHasher) -> Tokens {
         let (groups, segments, unused, expired, index, trial) = Default::default();
-        Tokens { hasher, groups, segments, unused, expired, index, records: 0, bytes: 0, trial }
+        Tokens {
+            hasher,
+            groups,
+            segments,
+            unused,
+            expired,
+            index,
+            records: 0,
+            bytes: 0,
+            longest_reply_bytes: 0,
+            trial,
+        }
     }
 
     /// The shard and tag of a token.
@@ -179,6 +192,20 @@ impl Tokens {
         live.max_by_key(|(age, _)| *age).map(|(_, record)| record)
     }
 
+    /// The size of the reply that [`Tokens::find`] returns. The result may be 0 if that has at most `negligible_bytes`, which saves the lookup.
+    pub(super) fn reply_bytes(
+        &self,
+        name: &[u8],
+        at_ms: u64,
+        scope: &Scope,
+        negligible_bytes: usize,
+    ) -> usize {
+        if self.longest_reply_bytes <= negligible_bytes {
+            return 0;
+        }
+        self.find(name, at_ms, scope).map_or(0, |record| record.reply.len())
+    }
+
     pub(super) fn is_full(&self, limit_bytes: u64, at_ms: u64) -> bool {
         let bytes = self.bytes + (self.trial.memory_bytes() + self.trial.len() * INDEX_BYTES) as u64;
         // An evaluation runs ahead of the log, where more has expired.
@@ -187,6 +214,7 @@ impl Tokens {
     }
 
     pub(super) fn insert_trial(&mut self, record: Record<'_>) {
+        self.longest_reply_bytes = self.longest_reply_bytes.max(record.reply.len());
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
         self.trial.put(record.name, &bytes);
@@ -194,6 +222,7 @@ impl Tokens {
 
     pub(crate) fn insert(&mut self, record: Record<'_>) {
         assert!(self.trial.is_empty(), "the table does not change during an evaluation");
+        self.longest_reply_bytes = self.longest_reply_bytes.max(record.reply.len());
         let ((shard, tag), len) = (self.locate(record.name), record.encoded_len());
         let freed_ms =
             record.deadline_ms.checked_next_multiple_of(1 << record.granularity).unwrap_or(u64::MAX);
@@ -346,6 +375,8 @@ mod tests {
                 for (name, (deadline_ms, reply)) in &model {
                     let found = table.find(&[*name], now_ms, &scope).map(|record| record.reply);
                     prop_assert_eq!(found, (now_ms < *deadline_ms).then_some(&reply[..]));
+                    let reply_bytes = table.reply_bytes(&[*name], now_ms, &scope, 3);
+                    prop_assert_eq!(reply_bytes.max(3), found.map_or(0, <[u8]>::len).max(3));
                 }
             }
             table.expire(u64::MAX);
