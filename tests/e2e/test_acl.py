@@ -176,6 +176,19 @@ def test_concurrent_changes_of_one_user_all_apply(shared_cluster):
     assert len(shared_cluster.nodes[0]("ACL", "GETUSER", "busy")[7].split()) == 18
 
 
+def test_wrong_passwords_at_the_http_port_are_counted_and_logged(make_cluster):
+    node = make_cluster(1).nodes[0]
+    create(node, "metrics", "+metrics")
+    create(node, "app", "+get")
+    node("ACL", "SETUSER", "default", "-metrics")
+    logins = [f"metrics:{SECRET}", f"app:{SECRET}", None, "metrics:wrong", "metrics:guess"]
+    assert [http_status(node, "/metrics", given) for given in logins] == [200, 403, 401, 401, 401]
+    wait_for(lambda: b"acl_access_denied_auth:2\r\n" in node("INFO"), "both failures")
+    [entry] = node("ACL", "LOG")
+    fields = dict(zip(entry[::2], entry[1::2], strict=True))
+    assert [fields[name] for name in (b"count", b"reason", b"object", b"username")] == [2, b"auth", b"HTTP", b"metrics"]
+
+
 def test_metrics_and_administration_are_separate(make_cluster):
     node = make_cluster(1, start=False, password="configured").nodes[0]
     node.password = "configured"

@@ -28,6 +28,8 @@ pub enum Request {
     Health(Arc<Account>, oneshot::Sender<Health>),
     /// Whether the node's users may deny a login now.
     Certainty(oneshot::Sender<Certainty>),
+    /// A request had credentials for this user, and they were not accepted.
+    FailedLogin(Vec<u8>),
     Feeds(oneshot::Sender<FeedFigures>),
     Run(Batch, oneshot::Sender<Vec<Value>>),
     /// `OK` if the user may run the command, which does not run.
@@ -68,6 +70,7 @@ impl Backend {
         match request {
             Request::Health(viewer, answer) => _ = answer.send(front.health(&*viewer)),
             Request::Certainty(answer) => _ = answer.send(front.access.certainty(&host.node)),
+            Request::FailedLogin(name) => front.access.log_failed_http_login(host, &name),
             Request::Feeds(answer) => _ = answer.send(FeedFigures::of(&host.node)),
             Request::Cluster(cursors, viewer, answer) => {
                 _ = answer.send(front.monitoring.overview(host, &cursors, &*viewer))

@@ -68,9 +68,24 @@ impl IntoResponse for Denial {
 }
 
 impl UserSource {
-    /// Lets `judge` decide on a request. Only current users deny credentials. A request that has none gets its challenge at once, so that
-    /// a browser asks for them.
+    /// Lets `judge` decide on a request, and tells the node of credentials that were not accepted.
     async fn decide<T>(
+        &self,
+        credentials: Option<&HeaderValue>,
+        judge: impl Fn(&Users) -> Result<T, Denial>,
+    ) -> Result<T, Denial> {
+        let decision = self.await_decision(credentials.is_some(), judge).await;
+        if matches!(decision, Err(Denial::Unauthenticated | Denial::Undecided))
+            && let Some((name, _)) = credentials.and_then(|value| parse_credentials(value.as_bytes()))
+        {
+            // Waiting for room in the queue keeps a flood of guesses from hiding any. The send fails only if the node has stopped.
+            _ = self.node.send(backend::Request::FailedLogin(name)).await;
+        }
+        decision
+    }
+
+    /// Only current users deny credentials. A request that has none gets its challenge at once, so that a browser asks for them.
+    async fn await_decision<T>(
         &self,
         has_credentials: bool,
         judge: impl Fn(&Users) -> Result<T, Denial>,
@@ -98,7 +113,7 @@ impl UserSource {
 pub(super) async fn authorize(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     let credentials = request.headers().get(header::AUTHORIZATION).cloned();
     let judge = |users: &Users| admit(users, credentials.as_ref(), guard.is_local);
-    match guard.users.decide(credentials.is_some(), judge).await {
+    match guard.users.decide(credentials.as_ref(), judge).await {
         Ok(account) => {
             let viewer = Viewer::new(request.headers(), account, guard.obstacle);
             request.extensions_mut().insert(viewer);
@@ -115,7 +130,8 @@ fn admit(
     is_local: bool,
 ) -> Result<Option<Arc<Account>>, Denial> {
     let account = match credentials {
-        Some(value) => authenticate(users, value.as_bytes()),
+        Some(value) => parse_credentials(value.as_bytes())
+            .and_then(|(name, password)| users.authenticate(&name, &password)),
         None => users.anonymous().filter(|account| account.may_read_metrics()),
     };
     match account.filter(|account| users.can_vouch_for(account)) {
@@ -133,17 +149,19 @@ pub(super) async fn login(State(guard): State<Guard>, headers: HeaderMap) -> Res
         Ok(_) if credentials.is_some() => Ok(Redirect::to("./")),
         _ => Err(Denial::Unauthenticated),
     };
-    guard.users.decide(credentials.is_some(), judge).await.into_response()
+    guard.users.decide(credentials, judge).await.into_response()
 }
 
-fn authenticate(users: &Users, authorization: &[u8]) -> Option<Arc<Account>> {
+/// The user's name and the password in the value of an `Authorization` header.
+fn parse_credentials(authorization: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, credentials) = split_once(authorization, b' ')?;
     match &scheme.to_ascii_lowercase()[..] {
-        b"bearer" => users.authenticate(DEFAULT_USER, credentials),
+        b"bearer" => Some((DEFAULT_USER.to_vec(), credentials.to_vec())),
         b"basic" => {
             let decoded = BASE64_STANDARD.decode(credentials.trim_ascii()).ok()?;
             let (name, password) = split_once(&decoded, b':')?;
-            users.authenticate(if name.is_empty() { DEFAULT_USER } else { name }, password)
+            let name = if name.is_empty() { DEFAULT_USER } else { name };
+            Some((name.to_vec(), password.to_vec()))
         }
         _ => None,
     }

@@ -36,6 +36,17 @@ const NOT_JOINED: ErrorReply = ErrorReply::fixed(
 /// As much of an unknown user's name as is logged.
 const LOGGED_NAME_BYTES: usize = 256;
 
+/// Returns the login's event for `ACL LOG`.
+fn count_failed_login(host: &mut Host, command_name: &[u8], user_name: &[u8]) -> Event {
+    host.world.clients.statistics.counters.failed_logins += 1;
+    Event {
+        reason: "auth".into(),
+        context: "toplevel".into(),
+        object: command_name.to_vec(),
+        username: user_name[..user_name.len().min(LOGGED_NAME_BYTES)].to_vec(),
+    }
+}
+
 pub struct Access {
     pub users: Arc<Users>,
     /// The users that may log in on the Sentinel port.
@@ -202,14 +213,14 @@ impl Access {
         command: &Command,
         name: &[u8],
     ) {
-        host.world.clients.statistics.counters.failed_logins += 1;
-        let username = name[..name.len().min(LOGGED_NAME_BYTES)].to_vec();
-        let object = command.argument(0).unwrap_or_default().to_vec();
-        self.log_event(
-            host,
-            id,
-            Event { reason: "auth".into(), context: "toplevel".into(), object, username },
-        );
+        let event = count_failed_login(host, command.argument(0).unwrap_or_default(), name);
+        self.log_event(host, id, event);
+    }
+
+    /// The same for a request to the HTTP port, which has no connection among the clients.
+    pub fn log_failed_http_login(&mut self, host: &mut Host, name: &[u8]) {
+        let event = count_failed_login(host, b"HTTP", name);
+        self.log.record(event, String::new(), host.context);
     }
 
     fn log_event(&mut self, host: &mut Host, id: SessionId, event: Event) {

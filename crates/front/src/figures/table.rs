@@ -171,7 +171,7 @@ pub(super) const METRICS: &[Metric] = &[
         &|r| r.counters.input_limit_disconnections + r.counters.output_limit_disconnections),
     counter("protocol_errors", "Client connections closed after a protocol error", &|r| r.counters.protocol_errors),
     counter("tls_handshake_failures", "Failed TLS handshakes on the client port", &|r| r.counters.failed_handshakes),
-    counter("auth_failures", "Failed AUTH and HELLO commands", &|r| r.counters.failed_logins).info("acl_access_denied_auth"),
+    counter("auth_failures", "Failed logins: AUTH, HELLO and HTTP requests", &|r| r.counters.failed_logins).info("acl_access_denied_auth"),
     counter("acl_denials", "Commands that their user may not run", &|r| r.counters.denied_commands),
     counter("tracking_flushes", "Invalidations of a client's whole cache",
         &|r| r.figures.tracking.flushes).info("tracking_total_flushes"),

@@ -87,8 +87,10 @@ mod tests {
     fn guard(is_local: bool) -> Guard {
         let (node, mut requests) = mpsc::channel(1);
         std::thread::spawn(move || {
-            while let Some(Request::Certainty(answer)) = requests.blocking_recv() {
-                answer.send(Certainty::Final).unwrap();
+            while let Some(request) = requests.blocking_recv() {
+                if let Request::Certainty(answer) = request {
+                    answer.send(Certainty::Final).unwrap();
+                }
             }
         });
         let last_known = watch::channel(Arc::new(Users::new(Some("secret"), None))).1;
