@@ -107,17 +107,26 @@ impl CommandParser {
     /// [`ProtocolError`]: final, and returned again by each later call.
     #[inline(always)]
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
-        if let (ParsePhase::Start, 0) = (self.state, self.position)
-            && let Some((length, spans)) = scan_short_command(input)
-            && self.limits.certainly_allow(spans.len(), length)
-        {
-            return Ok(Some(Arguments { buffer: input.split_to(length).freeze(), spans }));
+        match self.take_whole(input, scan_short_command) {
+            Some(arguments) => Ok(Some(arguments)),
+            None => self.resume(input),
         }
-        self.resume(input)
+    }
+
+    /// Takes the next command if none of it has been read, `scan` recognizes it, and it is far from all limits.
+    #[inline(always)]
+    fn take_whole(&self, input: &mut BytesMut, scan: impl Fn(&[u8]) -> Option<Scanned>) -> Option<Arguments> {
+        let (ParsePhase::Start, 0) = (self.state, self.position) else { return None };
+        let (length, spans) = scan(input)?;
+        let is_allowed = self.limits.certainly_allow(spans.len(), length);
+        is_allowed.then(|| Arguments { buffer: input.split_to(length).freeze(), spans })
     }
 
     /// [`CommandParser::next`] for any input.
     fn resume(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
+        if let Some(arguments) = self.take_whole(input, scan_longer_command) {
+            return Ok(Some(arguments));
+        }
         let result = self.advance(input);
         if let Err(error) = result {
             self.state = ParsePhase::Failed(error);
@@ -317,13 +326,39 @@ impl CommandParser {
     }
 }
 
-/// [`scan_command`] for up to six arguments of under 10,000 bytes each, as nearly all commands have. It keeps no state. O(1).
+/// The length of a command, and its arguments.
+type Scanned = (usize, SmallVec<[Span; 6]>);
+
 #[inline(always)]
-fn scan_short_command(input: &[u8]) -> Option<(usize, SmallVec<[Span; 6]>)> {
-    let digit = |byte: u8| usize::from(byte - b'0');
+fn digit(byte: u8) -> usize {
+    usize::from(byte - b'0')
+}
+
+/// [`scan_command`] for up to six short arguments, as nearly all commands have. It keeps no state. O(1).
+#[inline(always)]
+fn scan_short_command(input: &[u8]) -> Option<Scanned> {
     let [b'*', count @ b'1'..=b'6', b'\r', b'\n', ..] = *input else { return None };
-    let (mut spans, mut position) = ([(0, 0); 6], 4);
-    for span in &mut spans[..digit(count)] {
+    let mut spans = [(0, 0); 6];
+    let length = scan_short_arguments(input, 4, &mut spans[..digit(count)])?;
+    Some((length, SmallVec::from_buf_and_len(spans, digit(count))))
+}
+
+/// The same for 7 to 99 short arguments, whose spans need an allocation. Calls of scripts and `ONCE` have that many.
+#[inline(always)]
+fn scan_longer_command(input: &[u8]) -> Option<Scanned> {
+    let (count, position) = match *input {
+        [b'*', a @ b'7'..=b'9', b'\r', b'\n', ..] => (digit(a), 4),
+        [b'*', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => (10 * digit(a) + digit(b), 5),
+        _ => return None,
+    };
+    let mut spans = SmallVec::from_elem((0, 0), count);
+    Some((scan_short_arguments(input, position, &mut spans)?, spans))
+}
+
+/// Fills `spans` with the arguments from `position` on, if all are complete and have under 10,000 bytes. Returns where they end.
+#[inline(always)]
+fn scan_short_arguments(input: &[u8], mut position: usize, spans: &mut [Span]) -> Option<usize> {
+    for span in spans {
         let (length, header_bytes) = match *input.get(position..)? {
             [b'$', a @ b'0'..=b'9', b'\r', b'\n', _, _, ..] => (digit(a), 4),
             [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', _, ..] => (10 * digit(a) + digit(b), 5),
@@ -342,7 +377,7 @@ fn scan_short_command(input: &[u8]) -> Option<(usize, SmallVec<[Span; 6]>)> {
         input.get(position - 2..position).filter(|end| *end == b"\r\n")?;
         *span = (start as u32, length as u32);
     }
-    Some((position, SmallVec::from_buf_and_len(spans, digit(count))))
+    Some(position)
 }
 
 /// The length and the arguments of the command at the start of `input`; `None` unless it is a complete, valid and non-empty array.

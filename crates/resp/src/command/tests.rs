@@ -110,17 +110,19 @@ fn limits_may_change_at_any_byte() {
 fn a_short_command_is_parsed_like_any_other() {
     let compare = |bytes: &[u8], limits: Limits| {
         let (mut input, mut same_input) = (BytesMut::from(bytes), BytesMut::from(bytes));
-        let expected = CommandParser::new(limits).resume(&mut same_input);
+        let expected = CommandParser::new(limits).advance(&mut same_input);
         assert_eq!(CommandParser::new(limits).next(&mut input), expected, "{}", bytes.escape_ascii());
         assert_eq!(input, same_input);
     };
     let tight = Limits { max_arguments: 2, max_bulk_bytes: 99, ..Limits::default() };
     let sizes =
         [(1, 0), (2, 9), (2, 10), (3, 99), (2, 100), (6, 999), (7, 1), (2, 1_000), (2, 9_999), (2, 10_000)];
-    for (count, length) in sizes {
+    let longer_sizes = [(9, 10), (10, 1), (23, 0), (100, 0)];
+    for (count, length) in sizes.into_iter().chain(longer_sizes) {
         let (value, mut stream) = (vec![b'v'; length], BytesMut::new());
         encode_command(&vec![&value[..]; count], &mut stream);
         assert_eq!(scan_short_command(&stream).is_some(), count <= 6 && length < 10_000);
+        assert_eq!(scan_longer_command(&stream).is_some(), (7..100).contains(&count));
         compare(&stream, Limits::default());
         compare(&stream, tight);
         for at in (0..stream.len()).filter(|at| stream[*at] != b'v') {
