@@ -4,11 +4,13 @@ import os
 import re
 import subprocess
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
 
-from harness import BINARY, ROOT, wait_for
+import pytest
+from harness import BINARY, ROOT, keypact, wait_for
+from markers import Facts, names_of
 from test_tls import call, https, start
 
 REFERENCE = ROOT / "docs/reference"
@@ -34,31 +36,47 @@ METRIC_SECTIONS = {
     "keypact_edge": "Regions and peers",
 }
 # A code is the first argument of an error's constructor, or a constant that is passed there.
-ERROR_CODE = re.compile(r'\b(?:Value::error|ErrorReply::(?:new|fixed))\(\s*(?:"([A-Z]+)"|([A-Z_]+)\s*,)')
+ERROR_CODE = re.compile(r'\b(?:Value::error|ErrorReply::(?:new|fixed)|uncoded)\(\s*(?:"(\w+)"|([A-Z_]+)\s*,)')
 # Partitions answer these to the node's own router, script runner and controller.
 INTERNAL_CODES = {"WRONGPARTITION", "STALE", "RESTART", "SCRIPTMOVED"}
+# These flags of `keypact serve` are not settings.
+FLAGS_ALONE = {"config", "port", "stop_with_stdin", "help"}
+
+
+def check_page(name: str, expected: str) -> None:
+    """Compares a page with its expected text, or rewrites it."""
+    page = REFERENCE / name
+    if "UPDATE" in os.environ:
+        page.write_text(expected)
+    else:
+        written = page.read_text()
+        assert written == expected, f"{name} is out of date; run `UPDATE=1 cargo xtask e2e -- -k test_reference`"
 
 
 def check_generated(name: str, expected: str) -> None:
     """Compares the part of a page between its two markers, or rewrites it."""
-    page = REFERENCE / name
-    head, rest = page.read_text().split(START)
-    written, tail = rest.split(END)
-    if "UPDATE" in os.environ:
-        page.write_text(f"{head}{START}{expected}{END}{tail}")
-    else:
-        assert written == expected, f"{name} is out of date; run `UPDATE=1 cargo xtask e2e -- -k test_reference`"
+    head, rest = (REFERENCE / name).read_text().split(START)
+    _, tail = rest.split(END)
+    check_page(name, f"{head}{START}{expected}{END}{tail}")
+
+
+def sources() -> dict[str, str]:
+    """The code of all crates without their tests, by each file's path below `crates`."""
+    texts = {}
+    for path in sorted([*ROOT.glob("crates/*/src/**/*.rs"), *ROOT.glob("crates/*/src/**/*.lua")]):
+        name = path.relative_to(ROOT / "crates")
+        if "tests" not in name.with_suffix("").parts:
+            texts[name.as_posix()] = path.read_text().split("#[cfg(test)]\nmod tests {")[0]
+    return texts
 
 
 def source_of(*crates: str) -> str:
     """The code of the crates and of their internal crates, without their tests."""
-    directories = [ROOT / "crates" / crate for crate in crates]
-    for manifest in sorted(ROOT.glob("crates/*/Cargo.toml")):
+    directories = set(crates)
+    for manifest in ROOT.glob("crates/*/Cargo.toml"):
         if any(f'part-of = "keypact-{crate}"' in manifest.read_text() for crate in crates):
-            directories.append(manifest.parent)
-    paths = [path for directory in directories for path in sorted((directory / "src").rglob("*.rs"))]
-    paths = [path for path in paths if "tests" not in path.relative_to(ROOT).with_suffix("").parts]
-    return "".join(path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths)
+            directories.add(manifest.parent.name)
+    return "".join(text for path, text in sources().items() if path.split("/")[0] in directories)
 
 
 def help_texts(*words: str) -> Iterator[tuple[str, str]]:
@@ -188,18 +206,133 @@ def test_the_metrics_of_5076ae5_keep_their_names_types_and_labels() -> None:
     assert rows(released.stdout) <= rows((ROOT / path).read_text())
 
 
-def test_the_errors_page_has_every_code() -> None:
+def setting_helps() -> dict[str, str]:
+    """The help of each setting, which is also its comment in a new node's file."""
+    _, text = next(help_texts("keypact", "serve"))
+    flags = re.findall(r"^ +(?:-\w, )?--([\w-]+).*\n((?: {10}.*\n)+)", text, re.MULTILINE)
+    helps = {flag.replace("-", "_"): f"{' '.join(lines.split())}." for flag, lines in flags}
+    return {key: text for key, text in helps.items() if key not in FLAGS_ALONE}
+
+
+@pytest.fixture
+def numeric_defaults(tmp_path) -> dict[str, dict[str, str]]:
+    """The defaults that a new node's file shows as comments, for each of its tables."""
+    keypact("init", "--nodes", "127.0.0.1:7001", "--out", tmp_path / "new")
+    text = (tmp_path / "new/node-1/keypact.toml").read_text()
+    tables = re.findall(r"^\[(\w+)\]\n((?:.+\n)+)", text, re.MULTILINE)
+    return {table: dict(re.findall(r"^# (\w+) = (\d+)", lines, re.MULTILINE)) for table, lines in tables}
+
+
+def parameters(node) -> dict[str, str]:
+    words = [word.decode() for word in node("CONFIG", "GET", "*")]
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
+def error_codes() -> set[str]:
     source = source_of("data", "search", "node", "front", "console", "server")
     constants = dict(re.findall(r'const (\w+): &str = "([A-Z]+)";', source))
     codes = {literal or constants[constant] for literal, constant in ERROR_CODE.findall(source)}
-    listed = re.findall(r"^\| `([A-Z]+)` \|", (REFERENCE / "errors.md").read_text(), re.MULTILINE)
     assert INTERNAL_CODES <= codes
-    assert sorted(listed) == sorted(codes - INTERNAL_CODES)
+    return codes - INTERNAL_CODES
 
 
-def test_the_settings_page_has_every_parameter_of_config(node) -> None:
-    section = (REFERENCE / "settings.md").read_text().split("\n## `CONFIG SET`\n")[1].split("\n## ")[0]
-    listed = re.findall(r"`([^`]+)`", section)
-    names = [word.decode() for word in node("CONFIG", "GET", "*")[::2]]
-    assert "maxmemory" in names
-    assert [name for name in names if not any(fnmatch(name, pattern) for pattern in listed)] == []
+def section(page: str, heading: str) -> str:
+    return (REFERENCE / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
+def check_rows(text: str, names: Iterable[str]) -> None:
+    """The tables in `text` have one row for each name, and no others. A row with `*` stands for several names."""
+    rows = names_of(text)
+    rows_of = {name: [row for row in rows if fnmatch(name, row)] for name in names}
+    missing = [name for name, found in rows_of.items() if not found]
+    assert not missing, f"add rows for {missing}"
+    repeated = [name for name, found in rows_of.items() if len(found) > 1]
+    assert not repeated, f"{repeated} have several rows"
+    obsolete = [row for row in rows if [row] not in rows_of.values()]
+    assert not obsolete, f"the code no longer has {obsolete}"
+
+
+def test_every_setting_and_parameter_has_one_row(node, numeric_defaults) -> None:
+    top_level = set(setting_helps())
+    for table, defaults in numeric_defaults.items():
+        check_rows(section("settings.md", f"`[{table}]`"), defaults)
+        top_level -= set(defaults)
+    check_rows(section("settings.md", "Top-level keys"), top_level)
+    # `CONFIG GET` does not show the password.
+    check_rows(section("settings.md", "`CONFIG SET`"), [*parameters(node), "requirepass"])
+
+
+def test_every_error_code_has_one_row() -> None:
+    check_rows((REFERENCE / "errors.md").read_text(), error_codes())
+
+
+def test_the_marked_facts_are_those_of_the_code(node, numeric_defaults) -> None:
+    defaults = parameters(node)
+    for table in numeric_defaults.values():
+        defaults |= table
+    facts = Facts(sources(), setting_helps(), defaults)
+    for name in ["settings.md", "limits.md", "errors.md"]:
+        check_page(name, facts.fill((REFERENCE / name).read_text()))
+
+
+EXAMPLE_FACTS = Facts(
+    sources={
+        "data/src/json/path.rs": "const BYTES_MAX: usize = 64 << 10;\nconst WAIT_NS: u64 = 5 * TICK_NS / 2;",
+        "data/src/json/node.rs": "const BYTES_MAX: usize = 3 * 1_000;\nlet share = total\n    / 8;",
+        "support/src/units.rs": "pub const TICK_NS: u64 = 1_000_000;",
+        "data/src/sizes.rs": "const SIZES: (u8, u8) = (1 << 2, 1 << 4);",
+    },
+    helps={"input_bytes": "At least output_bytes, or --join fails."},
+    defaults={"input_bytes": "2097152", "timeout": "0"},
+)
+
+
+@pytest.mark.parametrize(
+    ("written", "filled"),
+    [
+        ("| 1 KiB<!--data::path::BYTES_MAX--> |", "| 64 KiB<!--data::path::BYTES_MAX--> |"),
+        ("| 1 keys<!--data::node::BYTES_MAX + 1--> |", "| 3,001 keys<!--data::node::BYTES_MAX + 1--> |"),
+        ("| 1<!--~data::path::BYTES_MAX--> |", "| 66,000<!--~data::path::BYTES_MAX--> |"),
+        ("It waits 1 ms<!--data::WAIT_NS-->.", "It waits 2.5 ms<!--data::WAIT_NS-->."),
+        ('| 1/2<!--data::"total / #"--> |', '| 1/8<!--data::"total / #"--> |'),
+        ('| 1<!--data::"($, #)"--> |', '| 16<!--data::"($, #)"--> |'),
+        ("| 1 MiB<!--default::input_bytes--> |", "| 2 MiB<!--default::input_bytes--> |"),
+        ("| `timeout` | 5<!--default--> (never) |", "| `timeout` | 0<!--default--> (never) |"),
+        (
+            "| `input_bytes` | <!--default--> | Old.<!--help--> A note. |",
+            "| `input_bytes` | 2 MiB<!--default--> | At least `output_bytes`, or `--join` fails.<!--help--> A note. |",
+        ),
+        ("| About 3 TB<!--unchecked--> of `v2` |", "| About 3 TB<!--unchecked--> of `v2` |"),
+    ],
+)
+def test_markers_are_filled(written: str, filled: str) -> None:
+    assert EXAMPLE_FACTS.fill(written) == filled
+
+
+@pytest.mark.parametrize(
+    ("written", "error"),
+    [
+        ("| A key | 16 MiB |", "must have a marker"),
+        ("| Half<!--data::WAIT_NS--> |", "follows no figure"),
+        ("| 1<!--data::GONE--> |", "the code has no"),
+        ("| 1<!--support::WAIT_NS--> |", "the code has no"),
+        ('| 1<!--data::"total * #"--> |', "the code has no"),
+        ("| 1<!--data::BYTES_MAX--> |", "several values"),
+        ("| 1<!--WAIT_NS--> |", "is not arithmetic"),
+    ],
+)
+def test_a_figure_without_one_source_fails(written: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        EXAMPLE_FACTS.fill(written)
+
+
+def test_missing_repeated_and_obsolete_rows_fail() -> None:
+    table = "| `a`, `b-*` | `c` |\n"
+    check_rows(table, ["a", "b-1", "b-2"])
+    for text, names, error in [
+        (table, ["a", "b-1", "c"], "add rows"),
+        (table + "| `a` |\n", ["a", "b-1"], "several rows"),
+        (table, ["a"], "no longer has"),
+    ]:
+        with pytest.raises(AssertionError, match=error):
+            check_rows(text, names)

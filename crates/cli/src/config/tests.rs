@@ -271,18 +271,3 @@ fn numeric_listen_addresses_of_the_first_release_are_accepted() {
         assert_eq!(config.settings.bind.resp.as_deref(), Some(expected));
     }
 }
-
-#[test]
-fn the_manual_lists_every_key_with_its_default() {
-    let manual =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md")).unwrap();
-    let default_of = |key: &str| {
-        manual.lines().find_map(|line| line.strip_prefix(&format!("| `{key}` |"))?.split('|').next())
-    };
-    for (key, value, _) in numbers() {
-        assert_eq!(default_of(key).and_then(keypact_server::parse_bytes), value.parse().ok(), "{key}");
-    }
-    for key in keys::all() {
-        assert!(default_of(key.name).is_some(), "{}", key.name);
-    }
-}
