@@ -183,10 +183,20 @@ def test_wrong_passwords_at_the_http_port_are_counted_and_logged(make_cluster):
     node("ACL", "SETUSER", "default", "-metrics")
     logins = [f"metrics:{SECRET}", f"app:{SECRET}", None, "metrics:wrong", "metrics:guess"]
     assert [http_status(node, "/metrics", given) for given in logins] == [200, 403, 401, 401, 401]
+    assert http_status(node, "/login", f"app:{SECRET}") == 401, "the password is right, so this does not count"
     wait_for(lambda: b"acl_access_denied_auth:2\r\n" in node("INFO"), "both failures")
     [entry] = node("ACL", "LOG")
     fields = dict(zip(entry[::2], entry[1::2], strict=True))
     assert [fields[name] for name in (b"count", b"reason", b"object", b"username")] == [2, b"auth", b"HTTP", b"metrics"]
+
+
+def test_a_wrong_password_counts_on_a_loopback_port_that_is_open(make_cluster):
+    node = make_cluster(1, start=False, password="configured").nodes[0]
+    node.password = "configured"
+    node.start().wait_ready()
+    assert [http_status(node, "/metrics", given) for given in ("default:configured", "default:guess")] == [200, 200]
+    wait_for(lambda: node("ACL", "LOG"), "the failure")
+    assert b"acl_access_denied_auth:1\r\n" in node("INFO")
 
 
 def test_metrics_and_administration_are_separate(make_cluster):

@@ -43,7 +43,7 @@ function moveCard() {
   return card("Moves", total ? `about ${duration(total)} left in all` : "", loaded(read("moves"), (moves) => table("moves", headings, moves.filter((move) => !isChange(move)), (move) => [
     keyspaceLink(move.keyspace), move.partition, badge({ tone: move.state === "blocked" ? "bad" : "plain", label: move.state }),
     move.add.map((node) => nodeLabel(node)), move.remove.map((node) => nodeLabel(node)),
-    move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(move.bytes - (move.bytes_copied ?? 0)),
+    move.leader === null ? UNKNOWN : nodeLabel(move.leader), bytes(Math.max(0, move.bytes - (move.bytes_copied ?? 0))),
     duration(move.remaining_seconds ?? undefined),
   ], "No replica is moving.")));
 }

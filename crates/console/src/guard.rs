@@ -67,21 +67,39 @@ impl IntoResponse for Denial {
     }
 }
 
+/// Credentials that the last known users did not accept. Unless newer users do, dropping this reports a failed login, so a client cannot
+/// hide a guess by leaving before its answer.
+struct DoubtfulLogin<'a> {
+    source: &'a UserSource,
+    name: Vec<u8>,
+    password: Vec<u8>,
+}
+
+impl Drop for DoubtfulLogin<'_> {
+    fn drop(&mut self) {
+        if self.source.snapshot().authenticate(&self.name, &self.password).is_none() {
+            // A full queue loses the report, but then many others have been made.
+            _ = self.source.node.try_send(backend::Request::FailedLogin(std::mem::take(&mut self.name)));
+        }
+    }
+}
+
 impl UserSource {
-    /// Lets `judge` decide on a request, and tells the node of credentials that were not accepted.
+    /// Lets `judge` decide on a request.
     async fn decide<T>(
         &self,
         credentials: Option<&HeaderValue>,
         judge: impl Fn(&Users) -> Result<T, Denial>,
     ) -> Result<T, Denial> {
-        let decision = self.await_decision(credentials.is_some(), judge).await;
-        if matches!(decision, Err(Denial::Unauthenticated | Denial::Undecided))
-            && let Some((name, _)) = credentials.and_then(|value| parse_credentials(value.as_bytes()))
-        {
-            // Waiting for room in the queue keeps a flood of guesses from hiding any. The send fails only if the node has stopped.
-            _ = self.node.send(backend::Request::FailedLogin(name)).await;
-        }
-        decision
+        let _attempt = credentials.and_then(|credentials| self.doubtful_login(credentials));
+        self.await_decision(credentials.is_some(), judge).await
+    }
+
+    /// `None` if the last known users accept the credentials.
+    fn doubtful_login(&self, credentials: &HeaderValue) -> Option<DoubtfulLogin<'_>> {
+        let (name, password) = parse_credentials(credentials.as_bytes())?;
+        let is_accepted = self.snapshot().authenticate(&name, &password).is_some();
+        (!is_accepted).then(|| DoubtfulLogin { source: self, name, password })
     }
 
     /// Only current users deny credentials. A request that has none gets its challenge at once, so that a browser asks for them.
