@@ -199,6 +199,20 @@ fn a_move_speeds_up_only_while_the_load_is_light_at_all_nodes() {
 }
 
 #[test]
+fn transactions_across_partitions_count_as_load() {
+    let load = |now_ms: u64| now_ms.is_multiple_of(5).then(|| format!("MSET k:{now_ms} v other{now_ms} v"));
+    let mut bench = Bench::new("REPLICAS 1", 4, 10, load);
+    let from = bench.cluster.key_leader("k:0");
+    let to = bench.client_node % 3 + 1;
+    bench.call(&format!("KEYSPACE MOVE k 0 {from} {to}"));
+    for _ in 0..1_000 {
+        bench.tick();
+        assert_eq!(bench.cluster.nodes[&from].transfer_speedup(), 1);
+    }
+    assert!(bench.pauses() > 0);
+}
+
+#[test]
 fn backups_and_scans_yield_only_to_clients() {
     let backup: fn(&mut Bench) = |bench| {
         bench.call(&format!("BACKUP BEGIN {FORMAT}"));

@@ -136,13 +136,13 @@ impl Connection {
                         Some(length) => Value::Array(replies.by_ref().take(length).collect()),
                         None => replies.next().expect("a transaction answers each of its commands"),
                     };
-                    self.queue.reply(&queued.request.header, reply, env);
+                    self.queue.answer_transaction(&queued.request.header, reply, env);
                 }
                 self.restart_deadlines(env);
             }
-            error @ Value::Error(_) if is_late || errors::has_code(&error, "UNCERTAIN") => {
-                members.iter().for_each(|it| self.queue.reply(&it.queued.request.header, error.clone(), env))
-            }
+            error @ Value::Error(_) if is_late || errors::has_code(&error, "UNCERTAIN") => members
+                .iter()
+                .for_each(|it| self.queue.answer_transaction(&it.queued.request.header, error.clone(), env)),
             unwanted => {
                 env.shared.discard_reply(unwanted);
                 self.merger.separated_order = members.last().map_or(0, |it| it.queued.request.header.order);

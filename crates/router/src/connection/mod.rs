@@ -700,10 +700,13 @@ impl Connection {
             Barrier::Transaction { .. } => !matches!(reply, Value::Error(_)),
             Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Script | Barrier::Admin => true,
         };
-        let is_partial =
-            matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
-        let reply = if is_partial { fan_out::partly_applied() } else { reply };
-        self.queue.reply(&header, reply, env);
+        match (barrier, reply) {
+            (Barrier::Transaction { has_written: true }, Value::Error(_)) => {
+                self.queue.answer_transaction(&header, fan_out::partly_applied(), env)
+            }
+            (Barrier::Transaction { .. }, reply) => self.queue.answer_transaction(&header, reply, env),
+            (_, reply) => self.queue.reply(&header, reply, env),
+        }
         if restarts_deadlines {
             self.restart_deadlines(env);
         }

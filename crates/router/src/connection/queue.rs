@@ -289,6 +289,14 @@ impl Queue {
         self.gathered_memory = None;
     }
 
+    /// Answers a command that has run as a transaction across partitions, and so was in no stream.
+    pub(crate) fn answer_transaction(&mut self, header: &Header, value: Value, env: &mut Env<'_>) {
+        if header.recipient.is_client() {
+            env.shared.budgets.client_latency.record(header.arrived_ns, header.is_write, env.context);
+        }
+        self.reply(header, value, env);
+    }
+
     /// Answers a command that was routed to `group`.
     #[inline]
     pub(crate) fn answer(&mut self, group: GroupId, header: &Header, value: Value, env: &mut Env<'_>) {

@@ -91,6 +91,8 @@ struct Activity {
     load: Load,
     growth_divisor: u64,
     clients_until_ns: u64,
+    /// A busy node's reports may be late, so its load counts as heavy until this time.
+    heavy_until_ns: u64,
     ask_ns: u64,
     is_review_due: bool,
 }
@@ -109,6 +111,7 @@ impl Activity {
             load: Load::Heavy,
             growth_divisor: 1,
             clients_until_ns: 0,
+            heavy_until_ns: 0,
             ask_ns: 0,
             is_review_due: false,
         }
@@ -124,7 +127,7 @@ impl Activity {
         let report = core::mem::take(&mut self.reported);
         let heavy = self.reported_heavy.take();
         let spent_ns = core::mem::take(&mut self.spent_ns);
-        self.load = if heavy.is_some() { Load::Heavy } else { Load::Light };
+        self.load = if heavy.is_some() || now_ns < self.heavy_until_ns { Load::Heavy } else { Load::Light };
         self.share.take_if(|_| now_ns >= self.clients_until_ns);
         let Some(share) = self.share else { return };
         let is_delayed = (0..2).any(|kind| report.slow[kind] > report.judged[kind] / SLOW_DIVISOR);
@@ -222,6 +225,9 @@ impl BackgroundAllowance {
         activity.reported.add(report);
         if load == Load::Heavy {
             activity.reported_heavy.get_or_insert_default().add(report);
+            if report.commands > 0 {
+                activity.heavy_until_ns = now_ns + REPORT_LASTS_NS;
+            }
         }
         if report.has_clients {
             activity.clients_until_ns = now_ns + REPORT_LASTS_NS;
@@ -379,6 +385,37 @@ mod tests {
             }
             assert_eq!((longest_ns, allowance.report().allowance_percent), expected, "{load:?}");
         }
+    }
+
+    #[test]
+    fn busy_clients_that_get_no_replies_are_not_taken_for_a_light_load() {
+        let mut allowance = BackgroundAllowance::default();
+        let mut clients = ClientLatency::default();
+        for now_ms in 1_000..2_450 {
+            let now = Context { now_ns: now_ms * MS, wall_ms: now_ms };
+            allowance.observe(STEP, 1, now);
+            if now_ms < 2_000 {
+                clients.record(now.now_ns - 5 * MS, true, now);
+            }
+            tick(&mut allowance, &mut clients, now.now_ns);
+            assert_eq!(allowance.reviewed_load(), Load::Heavy, "at {now_ms} ms");
+        }
+    }
+
+    #[test]
+    fn one_late_report_of_a_busy_node_does_not_make_the_load_light() {
+        let mut allowance = BackgroundAllowance::default();
+        let report = LatencyReport { has_clients: true, commands: 1_000, ..LatencyReport::default() };
+        let loads = [0, 50, 200, 250, 400, 450].map(|now_ms| {
+            let now = Context { now_ns: now_ms * MS, wall_ms: now_ms };
+            allowance.observe(Work::Chunk(8 << 20), 1, now);
+            allowance.tick(now.now_ns);
+            if now_ms == 0 {
+                allowance.on_report(report, Load::Heavy, now.now_ns);
+            }
+            allowance.reviewed_load()
+        });
+        assert_eq!(loads[3..], [Load::Heavy, Load::Heavy, Load::Light]);
     }
 
     #[test]

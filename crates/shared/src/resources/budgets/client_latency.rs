@@ -138,14 +138,22 @@ impl Baseline {
     }
 }
 
+/// A node's last question.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    at_ns: u64,
+    totals: Totals,
+    /// Whether the commands in the answer made a heavy load.
+    was_busy: bool,
+}
+
 #[derive(Debug)]
 struct Measurement {
     /// Of reads and of writes.
     baselines: [Baseline; 2],
     aged_ns: u64,
     totals: Totals,
-    /// When each node last asked, and the totals at that time.
-    askers: SortedMap<NodeId, (u64, Totals)>,
+    askers: SortedMap<NodeId, Asked>,
 }
 
 impl Measurement {
@@ -203,11 +211,19 @@ impl ClientLatency {
         });
         let totals = measurement.totals;
         let has_clients = self.answered_ns > 0 && now_ns < self.answered_ns + PRESENCE_NS;
-        let (report, load) = match measurement.askers.insert(asker, (now_ns, totals)) {
-            Some((asked_ns, before)) => totals.since(before, now_ns.saturating_sub(asked_ns)),
+        let before = measurement.askers.get(&asker).copied();
+        let (report, mut load) = match before {
+            Some(before) => totals.since(before.totals, now_ns.saturating_sub(before.at_ns)),
             None if has_clients => (LatencyReport::default(), Load::Heavy),
             None => (LatencyReport::default(), Load::Light),
         };
+        // A wait is counted only at its reply, so busy clients look idle while all of them are stalled.
+        let is_stalled = has_clients && report.commands == 0 && before.is_some_and(|before| before.was_busy);
+        if is_stalled {
+            load = Load::Heavy;
+        }
+        let was_busy = is_stalled || (load == Load::Heavy && report.commands > 0);
+        measurement.askers.insert(asker, Asked { at_ns: now_ns, totals, was_busy });
         (LatencyReport { has_clients, ..report }, load)
     }
 
@@ -231,7 +247,7 @@ impl ClientLatency {
             measurement.aged_ns = now_ns;
         }
         measurement.baselines.iter_mut().for_each(|baseline| baseline.update(ages));
-        measurement.askers.retain(|_, (asked_ns, _)| now_ns < *asked_ns + MEASURING_NS);
+        measurement.askers.retain(|_, asked| now_ns < asked.at_ns + MEASURING_NS);
         self.measurement.take_if(|measurement| measurement.askers.is_empty());
     }
 }
