@@ -202,6 +202,9 @@ fn a_move_speeds_up_only_while_the_load_is_light_at_all_nodes() {
 fn transactions_across_partitions_count_as_load() {
     let load = |now_ms: u64| now_ms.is_multiple_of(5).then(|| format!("MSET k:{now_ms} v other{now_ms} v"));
     let mut bench = Bench::new("REPLICAS 1", 4, 10, load);
+    // The first transaction waits for its coordinator to be created.
+    (0..1_000).for_each(|_| bench.tick());
+    assert!(!bench.latencies_ms.is_empty());
     let from = bench.cluster.key_leader("k:0");
     let to = bench.client_node % 3 + 1;
     bench.call(&format!("KEYSPACE MOVE k 0 {from} {to}"));
