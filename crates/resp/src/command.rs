@@ -107,25 +107,27 @@ impl CommandParser {
     /// [`ProtocolError`]: final, and returned again by each later call.
     #[inline(always)]
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
-        match self.take_whole(input, scan_short_command) {
-            Some(arguments) => Ok(Some(arguments)),
-            None => self.resume(input),
+        if self.is_between_commands()
+            && let Some((length, spans)) = scan_short_command(input)
+            && self.limits.certainly_allow(spans.len(), length)
+        {
+            return Ok(Some(Arguments { buffer: input.split_to(length).freeze(), spans }));
         }
+        self.resume(input)
     }
 
-    /// Takes the next command if none of it has been read, `scan` recognizes it, and it is far from all limits.
     #[inline(always)]
-    fn take_whole(&self, input: &mut BytesMut, scan: impl Fn(&[u8]) -> Option<Scanned>) -> Option<Arguments> {
-        let (ParsePhase::Start, 0) = (self.state, self.position) else { return None };
-        let (length, spans) = scan(input)?;
-        let is_allowed = self.limits.certainly_allow(spans.len(), length);
-        is_allowed.then(|| Arguments { buffer: input.split_to(length).freeze(), spans })
+    fn is_between_commands(&self) -> bool {
+        matches!((self.state, self.position), (ParsePhase::Start, 0))
     }
 
     /// [`CommandParser::next`] for any input.
     fn resume(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
-        if let Some(arguments) = self.take_whole(input, scan_longer_command) {
-            return Ok(Some(arguments));
+        if self.is_between_commands()
+            && let Some((length, spans)) = scan_longer_command(input)
+            && self.limits.certainly_allow(spans.len(), length)
+        {
+            return Ok(Some(Arguments { buffer: input.split_to(length).freeze(), spans }));
         }
         let result = self.advance(input);
         if let Err(error) = result {
