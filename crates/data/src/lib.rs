@@ -78,6 +78,8 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use keypact_protocol::Bug;
+
     pub use crate::case::fold_case;
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::{has_sole_key, takes_large_values};

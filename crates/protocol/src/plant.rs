@@ -206,6 +206,9 @@ plants! {
     (RunReadBackwards, "run-read-backwards", "swarm", "the pages of a run return from disk in reverse order"),
     (WalkSkipsRun, "walk-skips-run", "swarm", "a checkpoint or backup ends a collection at its first run of pages on disk"),
     (GrowthErasesLastPage, "growth-erases-last-page", "swarm", "a log that grows begins its zeros in the page of its last frame"),
+    (ScoresStayLocal, "scores-stay-local", "swarm", "each partition scores its documents by its own statistics"),
+    (FetchSkipsMatch, "fetch-skips-match", "swarm", "a document that has changed since it was ranked is returned although it no longer matches"),
+    (RemovalSkipsItems, "removal-skips-items", "swarm", "a removal across runs of pages skips as many items as it has removed from the run before"),
 }
 
 impl Bug {

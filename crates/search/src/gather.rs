@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::containment::contain;
+use keypact_data::internal::Bug;
 use keypact_data::internal::handlers::*;
 
 use crate::aggregate;
@@ -348,7 +349,7 @@ impl Gather {
             _ => Request::parse(command, &self.definition, format, &self.account)?,
         };
         self.timeout_ms = request.query().timeout_ms;
-        Ok(if partitions > 1 && request.needs_statistics() {
+        Ok(if partitions > 1 && request.needs_statistics() && !Bug::ScoresStayLocal.is_planted() {
             Awaited::Statistics(request)
         } else {
             Awaited::Rows(request)

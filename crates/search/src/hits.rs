@@ -3,9 +3,8 @@
 //! The order is that of `SORTBY`, or else the score and then the distance of `KNN`. Keys break ties, so pages agree between replicas.
 
 use keypact_data::Command;
-use keypact_data::internal::CompactSort;
-use keypact_data::internal::float;
 use keypact_data::internal::handlers::*;
+use keypact_data::internal::{Bug, CompactSort, float};
 
 use crate::content::Content;
 use crate::definition::Definition;
@@ -168,8 +167,11 @@ impl Search {
         }
         ids.sort_unstable();
         ids.dedup();
+        if !Bug::FetchSkipsMatch.is_planted() {
+            ids = self.query.matches_among(reader, &ids)?;
+        }
         let mut rows = Vec::new();
-        for id in self.query.matches_among(reader, &ids)? {
+        for id in ids {
             let before = reader.account.bytes();
             let rank = self.rank(reader, id, None)?;
             reader.account.set(before)?;

@@ -155,6 +155,11 @@ bugs! {
     (WaiterKeepsReservation, "waiter-keeps-reservation", "swarm", "a job that was undone keeps its memory while it waits for more"),
     (RedirectKeepsDatabase, "redirect-keeps-database", "swarm", "a script that has selected another database is sent to the connection's own again, and runs there"),
     (RoundStrandsClient, "round-strands-client", "swarm", "a round of writes that is overdue forgets the last client that has joined it"),
+    (StallSkipsSettling, "stall-skips-settling", "swarm", "a node falls back on its old catalog right after a stall"),
+    (InheritedLeasesForgotten, "inherited-leases-forgotten", "swarm", "a new leader of the catalog does not wait for the leases that its predecessor has granted"),
+    (BackupKeepsFirstRows, "backup-keeps-first-rows", "swarm", "a followed backup misses later changes of users, functions and indexes"),
+    (StoppedReplicaRefusesResend, "stopped-replica-refuses-resend", "swarm", "a stopped replica reports a resent write as not applied, although its first copy is in the log"),
+    (ReadOnlyCommitUnproven, "read-only-commit-unproven", "swarm", "a transaction that wrote nothing is confirmed without proof of leadership"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

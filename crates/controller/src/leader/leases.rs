@@ -7,6 +7,7 @@
 use keypact_catalog::CatalogLease;
 use keypact_protocol::NodeId;
 use keypact_router::Services;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 const MILLION: u64 = 1_000_000;
@@ -38,7 +39,8 @@ pub(super) struct Leases(SortedMap<NodeId, Holder>);
 impl Leases {
     /// Any member may hold a lease from an earlier leader.
     pub(super) fn new(cx: &Services<'_>) -> Leases {
-        let holder = Holder { granted_ns: cx.now_ns(), index: 0 };
+        let granted_ns = if NodeBug::InheritedLeasesForgotten.is_planted() { 0 } else { cx.now_ns() };
+        let holder = Holder { granted_ns, index: 0 };
         Leases(cx.peers().roster().nodes().iter().map(|member| (member.node_id(), holder)).collect())
     }
 

@@ -150,8 +150,9 @@ impl Renewal {
         } else {
             self.positions.clear();
         }
-        let may_fall_back =
-            now_ns >= self.running_since_ns + SETTLING_NS && self.furthest_ahead(cx).is_none();
+        let has_settled =
+            now_ns >= self.running_since_ns + SETTLING_NS || NodeBug::StallSkipsSettling.is_planted();
+        let may_fall_back = has_settled && self.furthest_ahead(cx).is_none();
         let patience_ns = (cx.options().config.hold_ms * MILLISECOND_NS).max(SETTLING_NS);
         let lease = &mut cx.leases_mut().catalog;
         lease.is_long_over = now_ns >= lease.until_ns + SETTLING_NS;

@@ -20,6 +20,7 @@ use keypact_shared::errors;
 use keypact_shared::interpreters::RunId;
 use keypact_shared::jobs::progress::Cause;
 use keypact_shared::peers::inquiry::Ids;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 use super::link::Link;
@@ -390,6 +391,9 @@ impl Reservations {
             let tag = tags.allocate();
             let owners = core::mem::take(&mut self.to_confirm);
             self.confirming.insert(tag, owners);
+            if NodeBug::ReadOnlyCommitUnproven.is_planted() {
+                return self.confirmed(cx, link, tag, true);
+            }
             cx.read_barrier(self.group, tag);
         }
     }

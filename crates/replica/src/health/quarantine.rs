@@ -337,7 +337,9 @@ impl Quarantine {
     #[inline]
     pub(crate) fn turns_away(&self, command: &Command) -> bool {
         // The first copy of a resent write may be in the log.
-        self.lasting().is_some() && is_from_client(command) && !is_resent_write(command)
+        self.lasting().is_some()
+            && is_from_client(command)
+            && (!is_resent_write(command) || NodeBug::StoppedReplicaRefusesResend.is_planted())
     }
 
     /// The reply to such a command.

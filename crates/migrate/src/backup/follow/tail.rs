@@ -372,7 +372,8 @@ impl FeedReader {
         if known.rows.is_none() && !keyspaces.iter().all(has_feed) {
             entries::put_differences_mark(time_ms, &mut self.buffer);
         }
-        if known.rows.as_ref() != Some(rows) {
+        let is_ignored = known.rows.is_some() && NodeBug::BackupKeepsFirstRows.is_planted();
+        if known.rows.as_ref() != Some(rows) && !is_ignored {
             entries::put_rows(time_ms, rows, &mut self.buffer);
         }
         (known.revision, known.keyspaces, known.rows) =

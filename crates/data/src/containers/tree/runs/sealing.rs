@@ -5,6 +5,8 @@
 use core::ops::Range;
 use std::sync::Arc;
 
+use keypact_protocol::Bug;
+
 use super::{Run, RunFiles, access};
 use crate::account::meter;
 use crate::containers::Item;
@@ -249,7 +251,7 @@ impl Tree {
             for adjacent in removed.chunk_by(|a, b| a + 1 == *b).rev() {
                 self.remove(adjacent[0]..adjacent[0] + adjacent.len());
             }
-            rank = window.end - removed.len();
+            rank = window.end - if Bug::RemovalSkipsItems.is_planted() { 0 } else { removed.len() };
         }
     }
 }
