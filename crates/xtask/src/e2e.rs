@@ -45,6 +45,7 @@ impl Python {
 }
 
 /// The end-to-end tests of one checkout, with its Python packages and its Rust clients.
+#[derive(Clone)]
 pub(crate) struct Suite {
     root: PathBuf,
     python: Python,

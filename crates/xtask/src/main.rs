@@ -5,6 +5,7 @@ mod binary;
 mod budget;
 mod dist;
 mod e2e;
+mod instrument;
 mod process;
 mod ratchet;
 mod release;
@@ -95,6 +96,10 @@ enum TaskName {
     },
     /// Counts instructions and allocations per command, and compares them with the checked-in budget.
     Budget(budget::Options),
+    /// Measures which branches of the server 500 seeds of `swarm` reach, and compares that with the checked-in record.
+    Branches(instrument::branches::Options),
+    /// Measures how many of 60 random mutants of the server the checks catch.
+    Mutants(instrument::mutants::Options),
     /// Runs the microbenchmarks briefly; prints one table.
     #[command(
         after_help = "Examples:\n  cargo xtask bench\n  cargo xtask bench resp    names that contain `resp`"
@@ -179,6 +184,8 @@ fn run(task: &TaskName) -> Result<ExitCode, Failure> {
         TaskName::E2e { choice, more } => e2e::test(&repository, choice, more)?,
         TaskName::Chaos { rounds, seed, choice } => e2e::chaos(&repository, choice, *rounds, *seed)?,
         TaskName::Budget(options) => budget::run(&repository, options)?,
+        TaskName::Branches(options) => drop(instrument::branches::run(&repository, options)?),
+        TaskName::Mutants(options) => instrument::mutants::run(&repository, options)?,
         TaskName::Bench { filter } => bench::bench(&repository, filter.as_deref())?,
         TaskName::Peers { peer, json, rounds, more } => peers(&repository, *peer, *json, *rounds, more)?,
     }

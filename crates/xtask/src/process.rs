@@ -84,7 +84,7 @@ pub(crate) fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
     written.map_err(|source| Failure::File { path: path.to_path_buf(), source })
 }
 
-/// What becomes of a program's standard output. Its standard error is always shown.
+/// What becomes of a program's standard output. Its standard error is shown, unless the task discards it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Output {
     Keep,
@@ -151,6 +151,12 @@ impl Task {
     /// Runs the program in this directory instead.
     pub(crate) fn directory(mut self, path: &Path) -> Task {
         self.command.current_dir(path);
+        self
+    }
+
+    /// Discards the program's standard error.
+    pub(crate) fn without_errors(mut self) -> Task {
+        self.command.stderr(Stdio::null());
         self
     }
 

@@ -154,9 +154,7 @@ impl Repository {
                 let task = with_setting(task, "opt-level=0", &["server", "client", "cli"]);
                 self.release_in("plant", with_fast_lab(task).arguments(["--features", "plant"]))
             }
-            Build::Test => {
-                self.release_in("test", with_fast_lab(task).arguments(["--features", "keypact-lab/plant"]))
-            }
+            Build::Test => self.release_in("test", as_test_build(task)),
             Build::Quick => {
                 let task = self.with_quick_settings(task);
                 self.release_in("quick", task.arguments(["--features", "keypact-lab/plant"]))
@@ -168,6 +166,13 @@ impl Repository {
             return Ok(binary);
         }
         Err(Failure::found(format!("keypact-cli was built, but there is no {}", binary.display())))
+    }
+
+    /// The command that makes a [`Build::Test`] in another directory, and the path of its binary.
+    pub(crate) fn test_build_in(&self, directory: &str) -> (Task, PathBuf) {
+        let task = Task::cargo(self, ["build", "--quiet", "--bin", "keypact"]);
+        let (task, folder) = self.release_in(directory, as_test_build(task));
+        (task, folder.join("keypact"))
     }
 
     /// A release build that shares its dependencies with the others, and puts the binary into its own directory.
@@ -225,6 +230,10 @@ impl Repository {
     pub(crate) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.root).unwrap_or(path).to_string_lossy().replace('\\', "/")
     }
+}
+
+fn as_test_build(task: Task) -> Task {
+    with_fast_lab(task).arguments(["--features", "keypact-lab/plant"])
 }
 
 fn with_fast_lab(task: Task) -> Task {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::scan::{is_test_only, item_attributes};
 use crate::process::{Failure, read_file};
 use crate::repository::{Package, Repository};
 
@@ -145,12 +146,19 @@ fn measure(repository: &Repository) -> Result<Measured, Failure> {
     let mut measured = Measured { debts: Debts::default(), long_files: Vec::new(), files: 0 };
     // The benchmarks and the fuzz targets have no `src`.
     for package in repository.packages.iter().filter(|package| package.folder().join("src").is_dir()) {
-        measure_crate(repository, package, &mut measured)?;
+        for (path, counts) in count_crate(repository, package)? {
+            measured.add(&repository.shown(&path), &counts);
+        }
     }
     Ok(measured)
 }
 
-fn measure_crate(repository: &Repository, package: &Package, measured: &mut Measured) -> Result<(), Failure> {
+/// The Rust files in a package's `src`, without those of its tests.
+pub(crate) fn source_files(repository: &Repository, package: &Package) -> Result<Vec<PathBuf>, Failure> {
+    Ok(count_crate(repository, package)?.into_iter().map(|(path, _)| path).collect())
+}
+
+fn count_crate(repository: &Repository, package: &Package) -> Result<Vec<(PathBuf, scan::Counts)>, Failure> {
     let mut counted = Vec::new();
     let mut test_paths = Vec::new();
     for path in rust_files(&package.folder().join("src"))? {
@@ -165,11 +173,7 @@ fn measure_crate(repository: &Repository, package: &Package, measured: &mut Meas
         counted.push((path, counts));
     }
     counted.retain(|(path, _)| !test_paths.iter().any(|test| path.starts_with(test)));
-
-    for (path, counts) in counted {
-        measured.add(&repository.shown(&path), &counts);
-    }
-    Ok(())
+    Ok(counted)
 }
 
 impl Measured {

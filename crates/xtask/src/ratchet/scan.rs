@@ -219,7 +219,7 @@ fn unpacked_lines(values: &Expr) -> usize {
     elements.iter().map(|element| lines_of(element.span()).count()).sum()
 }
 
-fn item_attributes(item: &Item) -> &[Attribute] {
+pub(crate) fn item_attributes(item: &Item) -> &[Attribute] {
     match item {
         Item::Const(item) => &item.attrs,
         Item::Enum(item) => &item.attrs,
@@ -240,7 +240,7 @@ fn item_attributes(item: &Item) -> &[Attribute] {
 }
 
 /// Whether `attribute` is `#[test]`, `#[cfg(test)]` or `#[cfg(all(test, ...))]`.
-fn is_test_only(attribute: &Attribute) -> bool {
+pub(crate) fn is_test_only(attribute: &Attribute) -> bool {
     if !attribute.path().is_ident("cfg") {
         return attribute.path().is_ident("test");
     }

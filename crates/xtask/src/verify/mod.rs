@@ -39,9 +39,12 @@ use clap::Args;
 use self::Units::{LongOnly, LongSeveral, One, Several};
 pub(crate) use self::api::record as record_api;
 use self::context::Context;
+#[cfg(test)]
+pub(crate) use self::scratch::Scratch;
 use self::simulator::Simulator;
 use self::unit::Unit;
 use crate::binary::Choice;
+use crate::instrument::branches;
 use crate::process::Failure;
 use crate::repository::{Build, Repository};
 use crate::{budget, ratchet};
@@ -270,6 +273,11 @@ const STEPS: &[Step] = &[
         name: "seeds",
         about: "no violation on the checked-in seeds; with --long, on fresh ones",
         units: Several(simulation::seeds),
+    },
+    Step {
+        name: "branches",
+        about: "with --long, `swarm` reaches as many branches of the server as its record says",
+        units: LongOnly(|c| branches::run(c.repository, &branches::Options::default())),
     },
     Step {
         name: "determinism",

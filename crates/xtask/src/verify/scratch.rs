@@ -10,12 +10,12 @@ use crate::process::Task;
 use crate::repository::Repository;
 
 /// A repository with one commit, which ignores `target`. It is removed when dropped.
-pub(super) struct Scratch {
-    pub(super) repository: Repository,
+pub(crate) struct Scratch {
+    pub(crate) repository: Repository,
 }
 
 impl Scratch {
-    pub(super) fn new() -> Scratch {
+    pub(crate) fn new() -> Scratch {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let root = std::env::temp_dir().join(format!("keypact-xtask-{}-{number}", std::process::id()));
@@ -27,14 +27,14 @@ impl Scratch {
         scratch
     }
 
-    pub(super) fn write(&self, path: &str, contents: &str) -> PathBuf {
+    pub(crate) fn write(&self, path: &str, contents: &str) -> PathBuf {
         let path = self.repository.root.join(path);
         crate::process::write_file(&path, contents).expect("the temporary directory is writable");
         path
     }
 
     /// Writes a shell script that stands in for the binary. In `body`, `$seeds` is the argument of `--seeds`.
-    pub(super) fn script(&self, body: &str) -> PathBuf {
+    pub(crate) fn script(&self, body: &str) -> PathBuf {
         let find = "for a in \"$@\"; do case $a in *..*) seeds=$a;; esac; done";
         let text = self.write("target/script", &format!("#!/bin/sh\n{find}\n{body}\n"));
         let binary = self.repository.target.join("keypact");
@@ -44,7 +44,7 @@ impl Scratch {
         binary
     }
 
-    pub(super) fn commit(&self) {
+    pub(crate) fn commit(&self) {
         self.git(&["add", "."]);
         self.git(&["-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "-qm", "Test"]);
     }

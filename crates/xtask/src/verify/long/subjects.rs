@@ -194,6 +194,13 @@ pub(super) static SUBJECTS: &[Subject] = &[
         paths: "crates/checker crates/support/src/plant.rs crates/lab/src/exemptions.rs",
     },
     Subject {
+        name: "branches",
+        about: "the share of the server's branches that `swarm` reaches has not fallen",
+        parts: 1,
+        units: "branches",
+        paths: "crates/lab/src/cluster/swarm crates/xtask/src/instrument",
+    },
+    Subject {
         name: "determinism",
         about: "fresh seeds leave the same traces in the optimized and the unoptimized build",
         parts: 3,
