@@ -13,7 +13,7 @@ use super::{DEFAULT_SAMPLE, Instrumented};
 use crate::process::{Failure, none_found, read_file, write_file};
 use crate::repository::Repository;
 
-pub(crate) const RECORD_FILE: &str = "crates/xtask/branches.json";
+const RECORD_FILE: &str = "crates/xtask/branches.json";
 const SEEDS: Range<u64> = 1_001..1_501;
 /// A change to the code alters what the seeds do. So a crate's coverage may fall by this many percentage points by chance.
 const TOLERANCE_POINTS: f64 = 1.0;

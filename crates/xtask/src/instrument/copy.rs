@@ -8,7 +8,7 @@ use crate::process::{Failure, Task};
 use crate::repository::Repository;
 
 const PROBES_MANIFEST: &str =
-    "[package]\nname = \"keypact-probes\"\nversion = \"0.0.0\"\nedition = \"2024\"\n";
+    "[package]\nname = \"keypact-probes\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[lints]\n";
 
 /// Makes `root` a copy of the working tree in which the files of `replaced` have other contents.
 pub(super) fn update(
