@@ -6,6 +6,7 @@
 //!
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
+use bytes::Bytes;
 use keypact_data::internal::sequence;
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, Refusal, Reply, RequestId};
@@ -350,12 +351,44 @@ impl CommandExecutor {
     /// Returns all held requests to their routers.
     pub(crate) fn give_back_held(&mut self, core: &Core, env: &mut Env<'_>) {
         while let Some((id, command)) = self.scripts.pop_held() {
-            // The later writes of their stream are given back too, so they can be retried.
-            let reads = self.requests.take_reads_behind(id);
-            self.give_back(id, command, core, env);
-            for read in reads {
-                self.requests.retry_read(id, read, env);
+            self.give_back_with_reads(id, command, core, env);
+        }
+    }
+
+    /// Returns to their routers the clients' commands whose proposals never reached the protocol. Other proposals end by their refusals.
+    #[cold]
+    pub(crate) fn give_back_unproposed(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let unproposed = std::mem::take(&mut core.output.unproposed);
+        // A batch that has begun may yet be applied, so nothing before it may be retried.
+        if !self.scripts.is_idle() {
+            return;
+        }
+        for (id, entry) in unproposed {
+            match self.requests.at(id) {
+                Some(Pending::Write { .. }) => {
+                    let bytes = Bytes::copy_from_slice(entry.command());
+                    let command = Command::decode(bytes).expect("a write's entry is its encoded command");
+                    self.give_back_with_reads(id, command, core, env);
+                }
+                // Its refusal alone would fail the reads if a write follows them.
+                Some(Pending::Tick { reads }) => {
+                    for read in std::mem::take(reads) {
+                        self.requests.retry_read(id, read, env);
+                    }
+                }
+                _ => {}
             }
+        }
+        // These began later. If the replica kept its role, they would otherwise run before the writes that are retried.
+        self.give_back_held(core, env);
+    }
+
+    /// The later writes of its stream must be given back too. Otherwise a retried read could see them.
+    fn give_back_with_reads(&mut self, id: RequestId, command: Command, core: &Core, env: &mut Env<'_>) {
+        let reads = self.requests.take_reads_behind(id);
+        self.give_back(id, command, core, env);
+        for read in reads {
+            self.requests.retry_read(id, read, env);
         }
     }
 }

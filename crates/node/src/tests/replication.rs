@@ -82,6 +82,65 @@ fn a_quiesced_group_fails_over_whichever_node_dies() {
     }
 }
 
+/// After one increment, its replies show whether each command ran once and in order. The script waits in a queue of its own.
+const PIPELINE: [&str; 5] =
+    ["INCR a:n", "GET a:n", "INCR a:n", "EVAL return(redis.call('INCRBY',KEYS[1],10)) 1 a:n", "INCR a:n"];
+const PIPELINE_REPLIES: [&str; 5] = [":2", "2", ":3", ":13", ":14"];
+
+/// The leader held the writes until it had a lease. By then it was draining, and they got `TRYAGAIN OVERLOADED` without any fault.
+#[test]
+fn writes_that_wake_a_leader_during_its_transfer_reach_the_successor() {
+    for is_forwarded in [false, true] {
+        let mut cluster = cluster_with("leader-follower ACKS 1");
+        let controller = catalog_leader(&cluster);
+        let leader = controller % 3 + 1;
+        let successor = leader % 3 + 1;
+        assert_eq!(cluster.call(1, 1, &format!("KEYSPACE FAILOVER a TO {leader}")), Value::ok());
+        cluster.advance(6_000);
+
+        // The pause puts the order to drain and the writes ahead of the new lease.
+        cluster.paused.insert(leader);
+        let transfer = cluster.ask(controller, 3, &format!("KEYSPACE FAILOVER a TO {successor}"));
+        cluster.advance(100);
+        let client = if is_forwarded { successor } else { leader };
+        let asked = PIPELINE.map(|text| cluster.ask(client, 2, text));
+        cluster.paused.clear();
+
+        assert_eq!(cluster.until_told(&asked), PIPELINE_REPLIES, "at node {client}");
+        assert_eq!(cluster.until_told(&[transfer]), ["+OK"]);
+        assert_eq!(info(&mut cluster, "leader"), [successor]);
+    }
+}
+
+/// The leader keeps its role here, so the script must not run while the writes before it are routed again.
+#[test]
+fn writes_that_wake_a_leader_keep_their_order_if_its_lease_comes_late() {
+    for (replication, is_forwarded) in LEASED.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut cluster = Cluster::current(9, |options| options.quiesce_all_above_groups = 0);
+        cluster.advance(3_000);
+        let create = format!("KEYSPACE CREATE a REPLICATION {replication} REPLICAS 3");
+        assert_eq!(cluster.call(1, 1, &create), Value::ok());
+        assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+        let leader = info(&mut cluster, "leader")[0];
+        assert_ne!(leader, catalog_leader(&cluster));
+        cluster.advance(6_000);
+
+        cluster.loses = Box::new(move |from, _, frame| from == leader && is_controller_frame(&frame.0));
+        let client = if is_forwarded { 1 } else { leader };
+        let asked = PIPELINE.map(|text| cluster.ask(client, 2, text));
+        // This outlasts the replica's wait for a lease, but not the router's wait for a leader.
+        cluster.advance(2_300);
+        assert_eq!(cluster.told(asked[0]), "nothing", "{replication}, at node {client}");
+        cluster.loses = Box::new(|_, _, _| false);
+
+        assert_eq!(cluster.until_told(&asked), PIPELINE_REPLIES, "{replication}, at node {client}");
+    }
+}
+
+fn is_controller_frame(frame: &Frame) -> bool {
+    matches!(frame, Frame::Module { module: Module::Controller, .. })
+}
+
 /// The two nodes pinged each other rarely, so the failover began up to two seconds after the failure.
 #[test]
 fn a_controller_soon_misses_a_quiesced_leader_with_which_it_shares_no_group() {

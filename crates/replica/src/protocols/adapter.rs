@@ -338,6 +338,8 @@ pub(crate) struct Output {
     /// They stay here while they wait for a job.
     pub(crate) deliveries: VecDeque<Delivery>,
     pub(crate) replies: Vec<Reply>,
+    /// Proposals that waited for a lease and never reached the protocol, oldest first. Each also has a refusal in `replies`.
+    pub(crate) unproposed: Vec<(RequestId, Draft)>,
     pub(crate) answers: Vec<(RequestId, Value)>,
     pub(crate) storage: Vec<StorageRequest>,
     pub(crate) checkpoint: Option<Bytes>,
@@ -362,6 +364,7 @@ impl Output {
             self.replies.is_empty() && self.answers.is_empty() && self.storage.is_empty(),
             "a step's replies and storage requests are handled at once"
         );
+        assert!(self.unproposed.is_empty(), "unproposed commands are handled with their refusals");
         let indexes = applied.into_iter().chain(self.deliveries.iter().map(|delivery| delivery.index));
         assert!(indexes.is_sorted_by(|a, b| a < b), "waiting entries follow the applied ones, in order");
     }

@@ -92,6 +92,10 @@ impl Leased for Managed {
     fn lacks_lease(&self, now_ns: u64) -> bool {
         self.member().state() == MemberState::Serving && now_ns >= self.member().lease_until_ns()
     }
+
+    fn takes_proposals(&self, now_ns: u64) -> bool {
+        self.accepts_writes(now_ns)
+    }
 }
 
 struct ChainAdapter {

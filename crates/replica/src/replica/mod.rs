@@ -354,6 +354,9 @@ impl Replica {
         if self.core.output.is_empty() {
             return;
         }
+        if !self.core.output.unproposed.is_empty() {
+            self.executor.give_back_unproposed(&mut self.core, env);
+        }
         let mut replies = mem::take(&mut self.core.output.replies);
         for reply in replies.drain(..) {
             self.executor.on_reply(reply, &self.quarantine, &mut self.core, &self.ownership, env);

@@ -110,6 +110,10 @@ impl Leased for Managed {
         self.member().leads() && now_ns >= self.member().lease_until_ns()
     }
 
+    fn takes_proposals(&self, now_ns: u64) -> bool {
+        self.accepts_writes(now_ns)
+    }
+
     fn on_resume(&mut self, now_ns: u64) {
         self.restart_timeouts(now_ns);
     }

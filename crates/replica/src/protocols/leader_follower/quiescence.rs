@@ -1,10 +1,11 @@
 //! Lets idle chain and leader-follower replicas stop their timers.
 //!
 //! A quiesced replica lets its lease expire, so safety does not depend on anything here. Its controller watches the node instead of the
-//! renewals (`controller: groups/failover/monitor.rs`). The first request restarts the timers and waits for a new lease.
+//! renewals (`controller: groups/failover/monitor.rs`). The first request restarts the timers and waits for a new lease. If the
+//! replica cannot log a write after that wait, the write goes back to its router.
 
 use bytes::Bytes;
-use keypact_protocol::Request;
+use keypact_protocol::{Refusal, Reply, Request};
 use keypact_support::units::MS;
 
 use super::RENEW_MS;
@@ -21,7 +22,7 @@ pub mod hint {
     pub const RESUME: &[u8] = &[0xf3];
 }
 
-/// Requests wait this long for a lease; then the protocol refuses them.
+/// Requests wait this long for a lease; then they are routed again.
 const LEASE_WAIT_NS: u64 = 8 * RENEW_MS * MS;
 /// Further writes wait in the router.
 const HELD_MAX: usize = 256;
@@ -35,6 +36,9 @@ pub(crate) trait Leased: Hosted {
 
     /// Whether its role needs a lease that it does not have.
     fn lacks_lease(&self, now_ns: u64) -> bool;
+
+    /// Whether it has the role and the lease to log a proposal, and is not giving them up.
+    fn takes_proposals(&self, now_ns: u64) -> bool;
 
     /// Called before the timers restart.
     fn on_resume(&mut self, _now_ns: u64) {}
@@ -127,13 +131,30 @@ impl Quiescence {
         {
             self.state = Activity::Awake;
             self.held_proposals = 0;
-            std::mem::take(&mut self.held).into_iter().for_each(|step| host.step(step, fx));
+            self.release(host, fx);
         }
         assert!(
             self.held.is_empty() || matches!(self.state, Activity::Resuming { .. }),
             "input is held only until a deadline"
         );
         host.flush(fx);
+    }
+
+    /// Gives the held input to the protocol. The replica may have lost its role while it waited, or begun to transfer it. The protocol's
+    /// refusal would then drop the commands, so they are kept for the next leader.
+    fn release(&mut self, host: &mut Host<impl Leased>, fx: &mut Effects<'_>) {
+        let now_ns = fx.context().now_ns;
+        for step in std::mem::take(&mut self.held) {
+            // No proposal may overtake one that is routed again.
+            let refuses = !fx.output.unproposed.is_empty() || !host.protocol().takes_proposals(now_ns);
+            match step {
+                Step::Request(Request::Propose { id, command }) if refuses => {
+                    fx.output.unproposed.push((id, command));
+                    fx.output.replies.push(Reply::Refused { id, why: Refusal::NotLeader { leader: None } });
+                }
+                step => host.step(step, fx),
+            }
+        }
     }
 
     /// To the rest of the node, a held proposal is an entry that has not committed yet.
