@@ -157,14 +157,21 @@ fn replica(catalog: &Catalog, group: &GroupDescriptor, placement: &Placement, st
         PlacementState::Active => "active",
         PlacementState::Leaving => "leaving",
     };
+    let is_chain = group.policy.replication == Replication::Chain;
+    let (role, position) = match status {
+        None => ("unreachable", None),
+        // A member that was away still reports its old place. The chain may have dropped it, and then it cannot replace another member.
+        Some(status) if is_chain && statuses.is_outdated(group.id, status) => ("waiting", None),
+        Some(status) => (&*status.role, status.chain_position),
+    };
     map(vec![
         ("node", integer(placement.node.0)),
-        ("role", text(status.map_or("unreachable", |status| &status.role))),
+        ("role", text(role)),
         ("state", text(state)),
         ("lag", optional(lag)),
         ("staleness_ms", optional(status.and_then(|status| status.staleness_ms))),
         ("keys", optional(status.map(|status| status.keys))),
-        ("position", optional(status.and_then(|status| status.chain_position))),
+        ("position", optional(position)),
         ("region", text(catalog.locations().region_of(placement.node))),
         ("reader", Value::Boolean(group.reader(placement.node).is_some())),
     ])

@@ -68,6 +68,11 @@ impl Statuses {
         Some(missing.values().sum())
     }
 
+    /// Whether another replica of the group has reported a later term than this one.
+    pub(crate) fn is_outdated(&self, group: GroupId, status: &ReplicaStatus) -> bool {
+        self.replicas.get(&group).is_some_and(|all| all.values().any(|other| other.term > status.term))
+    }
+
     /// The leader's status, or else that of the most advanced replica.
     pub(crate) fn freshest(&self, group: GroupId) -> Option<&ReplicaStatus> {
         self.replicas.get(&group)?.values().max_by_key(|status| (status.leads, status.term, status.applied))

@@ -359,6 +359,49 @@ fn gossip_lag_counts_the_writes_that_a_replica_lacks() {
     assert_eq!(info(&mut cluster, "lag"), [0; 3]);
 }
 
+/// The member still reported its old place, so a chain of one node seemed to have three, and to survive the loss of that node.
+#[test]
+fn a_member_that_its_chain_has_dropped_is_not_shown_as_serving() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION chain"), Value::ok());
+    assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+    let controller = catalog_leader(&cluster);
+    let head = info(&mut cluster, "leader")[0];
+    let dropped = (1..=3).find(|id| ![controller, head].contains(id)).expect("one is left");
+    let observer = (1..=3).find(|id| ![controller, dropped].contains(id)).expect("one is left");
+    let shown_role = |cluster: &mut Cluster| {
+        let reply = cluster.call(observer, 7, "KEYSPACE INFO a");
+        let at = find(&reply, "node").iter().position(|id| *id == dropped).expect("it has a replica");
+        (roles(&reply).swap_remove(at), find(&reply, "position").len())
+    };
+
+    cluster.loses = Box::new(move |from, to, frame| {
+        [(controller, dropped), (dropped, controller)].contains(&(from, to)) && is_controller_frame(&frame.0)
+    });
+    cluster.advance(4_000);
+    let group = cluster.group_of("a:n");
+    let own_role = cluster.nodes[&dropped].plane.groups.get(group).map(|it| it.core.view().role);
+    assert!(matches!(own_role, Some("middle" | "tail")), "{own_role:?}");
+    assert_eq!(shown_role(&mut cluster), (Value::bulk("waiting"), 2));
+
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(4_000);
+    assert_eq!(shown_role(&mut cluster), (Value::bulk("tail"), 3));
+}
+
+/// The values of all fields `role`, at any depth.
+fn roles(reply: &Value) -> Vec<Value> {
+    let field = |(key, value): &(Value, Value)| match key.as_bytes() {
+        Some(b"role") => vec![value.clone()],
+        _ => roles(value),
+    };
+    match reply {
+        Value::Array(items) => items.iter().flat_map(roles).collect(),
+        Value::Map(fields) => fields.iter().flat_map(field).collect(),
+        _ => Vec::new(),
+    }
+}
+
 #[test]
 fn chain_positions_and_replication_offsets_are_shown() {
     let mut cluster = cluster_with("chain");
