@@ -19,6 +19,8 @@ pub(super) const KEYS: usize = FAMILIES.len() * KEYS_PER_FAMILY;
 pub(super) const HOUR_MS: i64 = 3_600_000;
 /// A large collection has the numbers from this one on.
 const FIRST_FILLER: usize = 100;
+/// With [`Scale::Large`], collections draw from so many numbers. Most of them make a hash or set too large for its packed encoding.
+const FILLERS: usize = 640;
 const ELEMENTS: [&str; 10] = ["0", "1", "2", "3", "4", "-7", "a", "ab", "b", ""];
 /// Integers at the bounds of each width in which one can be stored, and texts that only look like integers.
 const ODD_ELEMENTS: [&str; 12] = [
@@ -48,6 +50,15 @@ pub(super) enum Placement {
     Spread,
     /// They are in one partition, which may use gossip.
     Convergent,
+}
+
+/// The sizes of a client's values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Scale {
+    /// They have all types, and most have a few elements.
+    Small,
+    /// They are collections that can leave memory in runs, and commands change any share of them.
+    Large,
 }
 
 /// How commands are sent.
@@ -85,6 +96,9 @@ pub(super) struct Model {
     pub(super) random: Random,
     pub(super) names: Vec<String>,
     pub(super) placement: Placement,
+    pub(super) scale: Scale,
+    /// Whether the current rule gives a key its first elements.
+    pub(super) is_refilling: bool,
     pub(super) has_second_database: bool,
     /// Whether keyspaces may change during this run.
     pub(super) may_relocate: bool,
@@ -108,12 +122,14 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn new(names: Vec<String>, placement: Placement, random: Random) -> Model {
+    pub(super) fn new(names: Vec<String>, placement: Placement, scale: Scale, random: Random) -> Model {
         Model {
             store: Store::default(),
             random,
             names,
             placement,
+            scale,
+            is_refilling: false,
             has_second_database: false,
             may_relocate: false,
             mode: Mode::Plain,
@@ -152,6 +168,10 @@ impl Model {
 
     pub(super) fn may_use_gossip(&self) -> bool {
         self.placement == Placement::Convergent
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.scale == Scale::Large
     }
 
     pub(super) fn chance(&mut self, percent: u32) -> bool {
@@ -213,6 +233,16 @@ impl Model {
         Some(self.one_of(choices))
     }
 
+    /// The choices for a number of elements. For large collections, half of them are any share of the command's latest key.
+    pub(super) fn counts<T: Copy + From<u16>>(&mut self, usual: &[T]) -> Vec<T> {
+        let mut counts = usual.to_vec();
+        if self.is_large() {
+            let share = 1 + self.random.index(self.size() + 1);
+            counts.resize(2 * usual.len(), u16::try_from(share).unwrap_or(u16::MAX).into());
+        }
+        counts
+    }
+
     /// Draws one to three times.
     pub(super) fn several<T>(&mut self, mut draw: impl FnMut(&mut Model) -> T) -> Vec<T> {
         let count = self.random.between(1, 3);
@@ -262,15 +292,32 @@ impl Model {
         self.index_in(self.size())
     }
 
+    /// The indexes of a range. In a large collection, half of the ranges leave some elements at both ends.
+    pub(super) fn range(&mut self) -> [i64; 2] {
+        if self.is_large() && self.chance(50) {
+            let half = self.size() as u64 / 2;
+            let start = self.random.between(0, half).cast_signed();
+            let stop = -1 - self.random.between(0, half).cast_signed();
+            return [self.word(start), self.word(stop)];
+        }
+        [self.index(), self.index()]
+    }
+
     /// An element that the command's latest key is likely to have. It is not appended.
     pub(super) fn pick_element(&mut self) -> String {
         let size = self.size();
         match self.random.below(40) {
             0 => "x".repeat(self.random.pick(&[63, 64, 127, 128, 600])),
             1..=3 => self.random.pick(&ODD_ELEMENTS).to_owned(),
+            4..=30 if self.is_large() => self.pick_filler(),
             4..=24 if size > 2 * ELEMENTS.len() => (FIRST_FILLER + self.random.index(size)).to_string(),
             _ => self.random.pick(&ELEMENTS).to_owned(),
         }
+    }
+
+    /// An element that a large collection has, or has had. It is not appended.
+    pub(super) fn pick_filler(&mut self) -> String {
+        (FIRST_FILLER + self.random.index(FILLERS)).to_string()
     }
 
     pub(super) fn element(&mut self) -> String {
@@ -280,6 +327,9 @@ impl Model {
 
     /// The elements for one insertion or removal, which are not appended. Sometimes they are enough for another encoding.
     pub(super) fn pick_batch(&mut self) -> Vec<String> {
+        if self.is_large() && (self.is_refilling || self.chance(40)) {
+            return self.pick_large_batch();
+        }
         let size = self.random.between(1, 8);
         match self.random.below(16) {
             0 => {
@@ -294,6 +344,23 @@ impl Model {
             1..=4 => (0..size).map(|_| self.random.below(6).to_string()).collect(),
             _ => (0..size).map(|_| self.pick_element()).collect(),
         }
+    }
+
+    /// Neighbouring or scattered numbers. Among them, one element occurs many times.
+    fn pick_large_batch(&mut self) -> Vec<String> {
+        let count =
+            if self.is_refilling { FILLERS - self.random.index(80) } else { self.random.index(FILLERS) };
+        let mut fillers: Vec<usize> = (FIRST_FILLER..FIRST_FILLER + FILLERS).collect();
+        fillers.rotate_left(self.random.index(FILLERS));
+        if self.chance(50) {
+            self.random.shuffle(&mut fillers);
+        }
+        let mut batch: Vec<String> = fillers[..count].iter().map(usize::to_string).collect();
+        let repeated = self.random.pick(&ELEMENTS);
+        for _ in 0..=count / 6 {
+            batch.insert(self.random.index(batch.len() + 1), repeated.to_owned());
+        }
+        batch
     }
 
     pub(super) fn batch(&mut self) -> Vec<String> {

@@ -10,6 +10,7 @@
 //! | `liveness` | each client finally has all its commands answered, and a key or field with a short lifetime expires |
 
 mod draw;
+mod large;
 mod owners;
 mod pipeline;
 mod reply;
@@ -21,6 +22,8 @@ use std::rc::Rc;
 
 use keypact_simulator::{MICROSECOND_NS, Random, SECOND_NS, Swarm};
 
+use self::draw::Scale;
+pub(super) use self::large::LargeCollections;
 use self::owners::Owners;
 use self::restart::Restart;
 use super::Theme;
@@ -32,6 +35,13 @@ use crate::cluster::swarm::{SwarmClients, SwarmSetup, add};
 use crate::node::workers::WorkerModel;
 
 pub(super) struct ExactReplies;
+
+fn add_clients(clients: &mut SwarmClients, stage: &Shared, scale: Scale) {
+    clients.begin_calm();
+    let phase = Rc::default();
+    add(clients, Some(Owners::new(Shared::clone(stage), Rc::clone(&phase), scale)));
+    add(clients, Some(Restart::new(Shared::clone(stage), phase)));
+}
 
 impl Theme for ExactReplies {
     fn draw_features(&self, random: &mut Random) -> Vec<Feature> {
@@ -57,10 +67,7 @@ impl Theme for ExactReplies {
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, _: &mut Random) {
-        clients.begin_calm();
-        let phase = Rc::default();
-        add(clients, Some(Owners::new(Shared::clone(stage), Rc::clone(&phase))));
-        add(clients, Some(Restart::new(Shared::clone(stage), phase)));
+        add_clients(clients, stage, Scale::Small);
     }
 
     /// The other seeds' limits are sized for far less data.

@@ -7,7 +7,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
-use super::draw::{KEYS, Mode, Model, Placement};
+use super::draw::{KEYS, Mode, Model, Placement, Scale};
 use super::pipeline::{self, Block};
 use super::reply::Reply;
 use super::restart::Phase;
@@ -28,8 +28,11 @@ pub(super) const COUNTERS: [&str; 7] = [
     "model-keys-reloaded",
 ];
 
+pub(super) const LARGE_COUNTER: &str = "model-reply-with-large-collections";
+
 /// The number of replies that a client has compared at the restart, and at the end.
 const GOALS: [usize; 2] = [1_200, 1_600];
+const LARGE_GOALS: [usize; 2] = [350, 450];
 const TIMEOUT_NS: u64 = 5 * SECOND_NS;
 /// Every running node takes a step within this time.
 const STEP_NS: u64 = 300 * MILLISECOND_NS;
@@ -38,22 +41,24 @@ struct Owner {
     /// The index of its keyspace.
     at: usize,
     placement: Placement,
+    scale: Scale,
     model: Option<Model>,
     /// Counts its sets of keys.
     round: u32,
     last_reply: Reply,
     compared: usize,
-    /// It audits all its keys at each of the [`GOALS`].
+    /// It audits all its keys at each of its goals.
     audits: usize,
     /// Whether it has reached a goal, and its model is complete.
     is_audit_due: bool,
 }
 
 impl Owner {
-    fn new(at: usize, placement: Placement) -> Owner {
+    fn new(at: usize, placement: Placement, scale: Scale) -> Owner {
         Owner {
             at,
             placement,
+            scale,
             model: None,
             round: 0,
             last_reply: Reply::Null,
@@ -61,6 +66,11 @@ impl Owner {
             audits: 0,
             is_audit_due: false,
         }
+    }
+
+    fn has_reached_goal(&self) -> bool {
+        let goals = if self.scale == Scale::Large { LARGE_GOALS } else { GOALS };
+        self.compared >= goals[self.audits]
     }
 
     fn fresh_model(&mut self, stage: &Stage, index: usize, random: &mut Random) -> Model {
@@ -73,7 +83,7 @@ impl Owner {
             _ => vec![stem(self.at, 0)],
         };
         let names = (0..KEYS).map(|key| format!("{}{key}", stems[random.index(stems.len())])).collect();
-        let mut model = Model::new(names, self.placement, random.fork());
+        let mut model = Model::new(names, self.placement, self.scale, random.fork());
         model.has_second_database = stage.keyspaces.iter().any(|keyspace| keyspace.database == 1);
         model.may_relocate =
             [Feature::Alter, Feature::Split, Feature::Merge].iter().any(|feature| stage.has(*feature));
@@ -88,19 +98,19 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    pub(super) fn new(shared: Shared, phase: Rc<Cell<Phase>>) -> Owners {
+    pub(super) fn new(shared: Shared, phase: Rc<Cell<Phase>>, scale: Scale) -> Owners {
         let stage = shared.borrow();
         let convergent = stage.keyspaces.iter().position(|keyspace| keyspace.class == Class::Convergent);
         // An alteration may give `default` more partitions.
         let in_default =
             if stage.has(Feature::Alter) { Placement::Together } else { Placement::Unpartitioned };
-        let mut clients = vec![
-            Owner::new(0, in_default),
-            Owner::new(1, Placement::Together),
-            Owner::new(2, Placement::Together),
-            Owner::new(0, Placement::Spread),
-        ];
-        clients.extend(convergent.map(|at| Owner::new(at, Placement::Convergent)));
+        let mut places = vec![(1, Placement::Together), (2, Placement::Together), (0, Placement::Spread)];
+        // `default` begins in memory, where no collection has runs.
+        if scale == Scale::Small {
+            places.insert(0, (0, in_default));
+        }
+        places.extend(convergent.map(|at| (at, Placement::Convergent)));
+        let clients = places.into_iter().map(|(at, placement)| Owner::new(at, placement, scale)).collect();
         drop(stage);
         Owners { stage: shared, phase, clients }
     }
@@ -141,8 +151,7 @@ impl Workload for Owners {
         let blocks = if owner.is_audit_due {
             pipeline::audit(&mut model)
         } else {
-            let has_reached_goal = owner.compared >= GOALS[owner.audits];
-            pipeline::draw(&mut model, &owner.last_reply, has_reached_goal)
+            pipeline::draw(&mut model, &owner.last_reply, owner.has_reached_goal())
         };
         if let Some(mismatch) = model.mismatch.take() {
             client.report(Violation::new("reply-equals-model", mismatch));
@@ -179,6 +188,7 @@ impl Workload for Owners {
             owner.last_reply = block.check(replies)?;
             owner.compared += block.steps.len();
             let counter = match block.mode {
+                _ if owner.scale == Scale::Large => LARGE_COUNTER,
                 Mode::Plain => "model-reply-plain",
                 Mode::Transaction => "model-reply-in-transaction",
                 Mode::Script => "model-reply-in-script",
@@ -193,8 +203,8 @@ impl Workload for Owners {
             stage.counters.add("model-keys-spread", (owner.placement == Placement::Spread).into());
             stage.counters.add("model-keys-convergent", (owner.placement == Placement::Convergent).into());
         } else {
-            owner.is_audit_due = owner.compared >= GOALS[owner.audits]
-                && owner.model.as_ref().is_some_and(|model| model.sequel.is_none());
+            owner.is_audit_due =
+                owner.has_reached_goal() && owner.model.as_ref().is_some_and(|model| model.sequel.is_none());
             // The connection would not survive the restart.
             if owner.is_audit_due {
                 client.disconnect();
@@ -207,7 +217,11 @@ impl Workload for Owners {
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
         let owner = &self.clients[client.index];
         let has_sequel = owner.model.as_ref().is_some_and(|model| model.sequel.is_some());
-        let longest_ms = if has_sequel { 3 } else { 300 };
+        let longest_ms = match owner.scale {
+            _ if has_sequel => 3,
+            Scale::Small => 300,
+            Scale::Large => 60,
+        };
         (owner.audits < GOALS.len()).then(|| client.random.between(1, longest_ms) * MILLISECOND_NS)
     }
 

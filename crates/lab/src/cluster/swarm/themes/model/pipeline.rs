@@ -1,5 +1,7 @@
 //! Draws pipelines from the rules, wraps parts of them in transactions and scripts, and compares their replies.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::Value;
@@ -7,7 +9,8 @@ use keypact_simulator::Violation;
 
 use super::draw::{KEYS, KEYS_PER_FAMILY, Mode, Model, Placement, Step};
 use super::reply::{Dialect, OK, Reply, status};
-use super::rules::{self, FAMILIES};
+use super::rules::{self, FAMILIES, MIXED_FAMILIES};
+use super::store::Key;
 use crate::clients::require;
 
 /// Takes a RESP version, and then each command after its number of words. Each reply gets its own table, because it may be `nil`.
@@ -145,6 +148,12 @@ pub(super) fn draw(model: &mut Model, last_reply: &Reply, is_ending: bool) -> Ve
         Placement::Convergent => &[Mode::Plain, Mode::Transaction],
         Placement::Unpartitioned | Placement::Together => &[Mode::Plain, Mode::Transaction, Mode::Script],
     };
+    if model.is_large() && !is_ending && model.sequel.is_none() {
+        // A write takes pages out of their runs, and they are sealed again only between two pipelines.
+        let mode = model.random.pick(modes);
+        blocks.push(Block::draw(model, mode, is_resp3, add_large_steps));
+        return blocks;
+    }
     while !is_ending && model.sequel.is_none() && blocks.len() < 6 {
         let mode = model.random.pick(modes);
         blocks.push(Block::draw(model, mode, is_resp3, add_steps));
@@ -170,7 +179,42 @@ fn add_steps(model: &mut Model) {
             }
         }
     }
-    for _ in 0..model.random.between(1, 20) {
+    add_commands(model, 1..=20, None);
+}
+
+/// Refills a collection that has become small, or adds a few commands of one family.
+fn add_large_steps(model: &mut Model) {
+    let key = model.next_key.take().unwrap_or_else(|| {
+        // A client keeps to a family for a while, so that its collections are used more often than they are filled.
+        if !FAMILIES[model.family].has_runs() || model.chance(15) {
+            change_family(model);
+        }
+        model.family * KEYS_PER_FAMILY + model.random.index(KEYS_PER_FAMILY)
+    });
+    if rules::is_large(model, key) {
+        add_commands(model, 2..=8, Some(key));
+    } else {
+        rules::refill(model, key);
+    }
+}
+
+/// Keeps only one of the collections. Each audit of a node reads all runs, and would otherwise take most of a seed's time.
+fn change_family(model: &mut Model) {
+    let keys: Vec<Key> = (0..KEYS).filter(|key| model.store.size(*key) > 100).collect();
+    let kept = model.random.index(keys.len().max(1));
+    for (_, key) in keys.into_iter().enumerate().filter(|(at, _)| *at != kept) {
+        rules::delete(model, key);
+    }
+    let families: Vec<usize> = (0..MIXED_FAMILIES).filter(|at| FAMILIES[*at].has_runs()).collect();
+    model.family = model.random.pick(&families);
+}
+
+/// Most of the commands begin with the preferred key, if there is one.
+fn add_commands(model: &mut Model, counts: RangeInclusive<u64>, preferred: Option<Key>) {
+    for _ in 0..model.random.between(*counts.start(), *counts.end()) {
+        if preferred.is_some() && model.chance(70) {
+            model.next_key = preferred;
+        }
         let rules = if model.chance(15) { rules::GENERIC } else { FAMILIES[model.family].rules };
         let rule = model.random.pick(rules);
         model.run(rule);
@@ -180,6 +224,9 @@ fn add_steps(model: &mut Model) {
         // A later write could hide a wrong effect.
         let used_keys = std::mem::take(&mut model.used_keys);
         for key in used_keys {
+            if model.is_large() {
+                model.run(|model| rules::look_up(model, key));
+            }
             let percent = if model.store.size(key) > 100 { 5 } else { 15 };
             if model.chance(percent) {
                 model.run(|model| rules::inspect(model, key));

@@ -55,7 +55,8 @@ fn push(model: &mut Model) -> Outcome {
 
 fn pop(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["LPOP", "RPOP"]);
-    let count = model.option("", &[-1, 0, 1, 2, 3, 70]).map(non_negative).transpose()?;
+    let counts = model.counts(&[-1, 0, 1, 2, 3, 70]);
+    let count = model.option("", &counts).map(non_negative).transpose()?;
     model.store.edit(key, |list: &mut List| {
         let is_left = command == "LPOP";
         let returns_array = count.is_some() && !list.is_empty();
@@ -91,7 +92,8 @@ impl Pop {
         model.timeout(command)?;
         let keys = model.counted(Model::key);
         let is_from_start = model.keyword(&ends) == ends[0];
-        let count = model.option("COUNT", &[0, 1, 2, 3, 9]).unwrap_or(1);
+        let counts = model.counts(&[0, 1, 2, 3, 9]);
+        let count = model.option("COUNT", &counts).unwrap_or(1);
         ensure(count > 0)?;
         Ok(Pop { keys, is_from_start, count: Some(count) })
     }
@@ -112,7 +114,7 @@ fn at_index(model: &mut Model) -> Outcome {
 
 fn range(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["LRANGE", "LRANGE", "LTRIM", "LLEN"]);
-    let bounds = if command == "LLEN" { [0, -1] } else { [model.index(), model.index()] };
+    let bounds = if command == "LLEN" { [0, -1] } else { model.range() };
     let list: List = model.store.read(key)?;
     let part = &list[span(bounds, list.len())];
     Ok(match command {
@@ -143,7 +145,8 @@ fn insert(model: &mut Model) -> Outcome {
 
 fn remove(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["LREM"]);
-    let count: isize = model.one_of(&[-2, -1, -1, 0, 1, 2]);
+    let counts: &[isize] = if model.is_large() { &[-70, -1, 0, 0, 2, 70] } else { &[-2, -1, -1, 0, 1, 2] };
+    let count = model.one_of(counts);
     let element = model.element();
     model.store.edit(key, |list: &mut List| {
         let mut found = search(list, &element, count < 0, usize::MAX);
@@ -172,12 +175,11 @@ fn transfer(model: &mut Model) -> Outcome {
     let [from_left, to_left] =
         if command.ends_with("PUSH") { [false, true] } else { [is_left(model), is_left(model)] };
     model.timeout(command)?;
+    let counts = model.counts(&[1, 2, 3, 5]);
     let (bound, count, order) = match command {
-        "LMOVEM" => (
-            model.keyword(&["COUNT", "EXACTLY"]),
-            model.one_of(&[1, 2, 3, 5]),
-            model.keyword(&["OBO", "BULK"]),
-        ),
+        "LMOVEM" => {
+            (model.keyword(&["COUNT", "EXACTLY"]), model.one_of(&counts), model.keyword(&["OBO", "BULK"]))
+        }
         _ => ("COUNT", 1, "OBO"),
     };
     let Some(mut list) = model.store.find::<List>(source)? else { return Ok(Reply::Null) };

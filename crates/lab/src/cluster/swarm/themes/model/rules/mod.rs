@@ -39,6 +39,13 @@ pub(super) struct Family {
     pub(super) rules: &'static [Rule],
 }
 
+impl Family {
+    /// Whether its large values leave memory in runs.
+    pub(super) fn has_runs(&self) -> bool {
+        matches!(self.type_name, "hash" | "list" | "set" | "zset" | "stream")
+    }
+}
+
 pub(super) const FAMILIES: [Family; 11] = [
     Family { type_name: "string", is_in_gossip: true, rules: strings::RULES },
     Family { type_name: "hash", is_in_gossip: true, rules: hashes::RULES },
@@ -55,17 +62,50 @@ pub(super) const FAMILIES: [Family; 11] = [
 /// The first so many families also use each other's keys. The rest keep apart, since the model cannot, for example, `GET` a sketch.
 pub(super) const MIXED_FAMILIES: usize = 8;
 
-/// Gives a key a new value of the current family, and often a deadline.
-pub(super) fn refill(model: &mut Model, key: Key) {
+/// Deletes a key if it exists.
+pub(super) fn delete(model: &mut Model, key: Key) {
     if model.store.has(key) {
         model.store.remove(key);
         model.begin("DEL", key);
         model.expect(number(true));
     }
+}
+
+/// Gives a key a new value of the current family, and often a deadline.
+pub(super) fn refill(model: &mut Model, key: Key) {
+    delete(model, key);
     model.next_key = Some(key);
+    model.is_refilling = true;
     model.run(FAMILIES[model.family].rules[0]);
+    model.is_refilling = false;
     model.next_key = Some(key);
     model.run(keys::expire);
+}
+
+/// Whether a key has the current family's type, and enough elements for several runs.
+pub(super) fn is_large(model: &Model, key: Key) -> bool {
+    let has_enough = match model.store.content(key) {
+        Some(Content::Stream(stream)) => stream.entries.len() >= streams::LARGE_LENGTH / 2,
+        _ => model.store.size(key) >= 300,
+    };
+    has_enough && model.store.type_name(key) == FAMILIES[model.family].type_name
+}
+
+/// Asks for some elements by name, also for removed ones. That takes another way through a collection than reading it whole.
+pub(super) fn look_up(model: &mut Model, key: Key) -> Outcome {
+    let names: Vec<String> = (0..16).map(|_| model.pick_filler()).collect();
+    let (command, expected) = match model.store.content(key) {
+        Some(Content::Hash(hash)) => {
+            ("HMGET", array(names.iter().map(|name| text_or_null(hash.get(name).map(|(value, _)| value)))))
+        }
+        Some(Content::Set(set)) => ("SMISMEMBER", array(names.iter().map(|name| number(set.contains(name))))),
+        Some(Content::SortedSet(set)) => (
+            "ZMSCORE",
+            array(names.iter().map(|name| set.get(name).copied().map_or(Reply::Null, Reply::Double))),
+        ),
+        _ => return Err(Failure::Unsuitable),
+    };
+    Ok(read(model, command, key, &names.join(" "), expected))
 }
 
 /// Reads all that the model knows of a key.

@@ -54,7 +54,8 @@ fn transfer(model: &mut Model) -> Outcome {
 
 fn random(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["SRANDMEMBER", "SPOP"]);
-    let count = model.option("", SAMPLE_COUNTS);
+    let counts = model.counts(SAMPLE_COUNTS);
+    let count = model.option("", &counts);
     ensure(command != "SPOP" || count.is_none_or(|count| count >= 0))?;
     let mut set: Set = model.store.read(key)?;
     let expected = sample(set.iter().map(text).collect(), count);

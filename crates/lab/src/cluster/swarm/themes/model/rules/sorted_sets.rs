@@ -93,7 +93,7 @@ impl Bounds {
                 (prefix, score)
             }))
         } else {
-            Bounds::Ranks([model.index(), model.index()])
+            Bounds::Ranks(model.range())
         }
     }
 
@@ -266,7 +266,8 @@ fn take(model: &mut Model, key: Key, is_lowest: bool, count: Option<usize>) -> R
 
 fn pop(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["ZPOPMIN", "ZPOPMAX"]);
-    let count = model.option("", &[-1, 0, 1, 2, 3, 70]).map(non_negative).transpose()?;
+    let counts = model.counts(&[-1, 0, 1, 2, 3, 70]);
+    let count = model.option("", &counts).map(non_negative).transpose()?;
     let taken = take(model, key, command == "ZPOPMIN", count)?;
     Ok(if count.is_some() || taken.is_empty() {
         listing(&taken, true)
@@ -293,7 +294,8 @@ fn transfer(model: &mut Model) -> Outcome {
     let by = model.keyword(&["MIN", "MAX", "BYSCORE"]);
     let (bounds, default_count) =
         if by == "BYSCORE" { (Bounds::draw(model, by), usize::MAX) } else { (Bounds::ALL, 1) };
-    let count = model.option("COUNT", &[1, 2, 3]).unwrap_or(default_count);
+    let counts = model.counts(&[1, 2, 3]);
+    let count = model.option("COUNT", &counts).unwrap_or(default_count);
     let Some(set) = model.store.find(source)? else { return Ok(Reply::Null) };
     let mut joined: SortedSet = model.store.read(target)?;
     let mut moved = bounds.select(set, by == "MAX")?;

@@ -34,6 +34,8 @@ pub(super) const RULES: &[Rule] = &[
     groups::summarize,
 ];
 
+/// A stream of this length fills several runs.
+pub(super) const LARGE_LENGTH: usize = 40;
 const POLICIES: &[&str] = &["", "", "KEEPREF", "DELREF", "ACKED"];
 
 /// Milliseconds, and a sequence number.
@@ -191,6 +193,7 @@ impl Trim {
     fn draw(model: &mut Model, key: Key) -> Trim {
         let (max_length, min_id) = match model.keyword(&["MAXLEN", "MAXLEN =", "MINID"]) {
             "MINID" => (usize::MAX, id(model, key)),
+            _ if model.is_large() => (model.one_of(&[3, 15, 25, 32, 38]), Id::ZERO),
             _ => (model.one_of(&[0, 2, 3, 5, 8, 101]), Id::ZERO),
         };
         Trim { max_length, min_id, policy: model.keyword(POLICIES) }
@@ -218,7 +221,8 @@ fn fields(model: &mut Model) -> Vec<String> {
 fn fill(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["XADD"]);
     let mut stream: Stream = model.store.read(key).map_err(|_| Failure::Unsuitable)?;
-    let count = if model.mode == Mode::Script && model.chance(10) { 110 } else { 3 };
+    let usual_count = if model.is_large() && model.is_refilling { LARGE_LENGTH } else { 3 };
+    let count = if model.mode == Mode::Script && model.chance(10) { 110 } else { usual_count };
     for left in (0..count).rev() {
         let id = stream.last.next_in(stream.last.0 + model.random.below(2));
         model.word(id);
