@@ -82,10 +82,11 @@ fn a_quiesced_group_fails_over_whichever_node_dies() {
     }
 }
 
-/// After one increment, its replies show whether each command ran once and in order. The script waits in a queue of its own.
+/// After one increment, its replies show whether each command ran once and in order. The script waits in a queue of its own, and
+/// precedes the read because a write behind a read would stay in the router.
 const PIPELINE: [&str; 5] =
-    ["INCR a:n", "GET a:n", "INCR a:n", "EVAL return(redis.call('INCRBY',KEYS[1],10)) 1 a:n", "INCR a:n"];
-const PIPELINE_REPLIES: [&str; 5] = [":2", "2", ":3", ":13", ":14"];
+    ["INCR a:n", "INCR a:n", "EVAL return(redis.call('INCRBY',KEYS[1],10)) 1 a:n", "GET a:n", "INCR a:n"];
+const PIPELINE_REPLIES: [&str; 5] = [":2", ":3", ":13", "13", ":14"];
 
 /// The leader held the writes until it had a lease. By then it was draining, and they got `TRYAGAIN OVERLOADED` without any fault.
 #[test]
