@@ -6,9 +6,11 @@ use std::time::Duration;
 use keypact_backup::Location;
 use keypact_backup::internal::{Keys, Protection, Series};
 use keypact_migrate::backup::contents::Contents as Restore;
+use keypact_migrate::backup::keyspaces::Regions;
 use keypact_migrate::backup::layout::Layout;
+use keypact_migrate::backup::session::Session;
 use keypact_migrate::backup::survey::Survey;
-use keypact_migrate::backup::{follow, ranges};
+use keypact_migrate::backup::{follow, ranges, restore};
 use keypact_migrate::failure::Failure;
 use keypact_migrate::feeds::FeedOffer;
 use keypact_migrate::host;
@@ -16,6 +18,7 @@ use keypact_simulator::{MILLISECOND_NS, Random, Violation};
 
 use super::contents::Contents;
 use super::gateway;
+use super::new_cluster::NewCluster;
 use super::operator::{Client, Follower};
 use super::process::{Program, run_silently};
 use super::redis::Redis;
@@ -91,6 +94,25 @@ impl FollowedBackup {
     /// `None` if the backup cannot restore this moment.
     pub(super) fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
         Ok(self.restore_with_warnings(at_ms)?.map(|(contents, _)| contents))
+    }
+
+    /// Runs `keypact restore` against an empty cluster.
+    pub(super) fn restore_into(&self, cluster: &mut NewCluster, at_ms: Option<u64>) -> Result<(), Violation> {
+        let files = Arc::clone(&self.files);
+        cluster.run(move |server| {
+            let restore = restore::Restore {
+                at_ms,
+                keyspace: None,
+                replaces: false,
+                allows_stale: false,
+                memory_bytes: u64::MAX,
+                allow_no_password: false,
+                skip_users: false,
+                regions: Regions::Keep,
+                connect: &|_| Ok(Session::open_any(server)?),
+            };
+            restore.run(ranges::open(files.location(0, false)?)?, &Keys::default()).map(drop)
+        })
     }
 
     fn restore_with_warnings(

@@ -15,6 +15,7 @@
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
 //! | `rehearsal-is-exact` | with a cluster to itself, a tool copies exactly the chosen databases, and leaves the others alone |
+//! | `definitions-are-restored` | a restore has the users, libraries, indexes and other definitions of its moment |
 //! | `incomplete-is-reported` | an import has all keys but those that the target refuses, and exits with 1 exactly if there are such keys |
 
 mod application;
@@ -42,7 +43,7 @@ pub(super) use self::rehearsal::kept_moments;
 pub(super) use self::standby::Standby;
 
 /// The counters of the situations and checks that the followers must reach.
-pub(super) const COUNTERS: [&str; 11] = [
+pub(super) const COUNTERS: [&str; 12] = [
     "follower-killed",
     "follower-killed-during-copy",
     "follower-stall-released",
@@ -54,4 +55,5 @@ pub(super) const COUNTERS: [&str; 11] = [
     "copy-compared",
     "import-compared",
     "import-by-events",
+    rehearsal::definitions::COUNTER,
 ];

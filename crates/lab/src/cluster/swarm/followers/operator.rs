@@ -412,7 +412,7 @@ impl<F: Follower> Operator<F> {
                 let is_conclusive = self.follower.audit(&snapshot, client.now_ns, stage)?;
                 if is_conclusive && is_last {
                     self.state = ToolPhase::Done;
-                    rehearsal::run(F::REHEARSAL, client.random.clone().fork())?;
+                    rehearsal::run(F::REHEARSAL, client.random.clone().fork(), &mut stage.counters)?;
                     stage.counters.add("follower-rehearsed", 1);
                 }
             }

@@ -3,6 +3,7 @@
 //! The seed's own cluster has the faults, but other workloads share it. Here the application can flush, swap and write to all
 //! databases, and every key is compared after each round, before a later write or a new copy can hide a difference.
 
+pub(super) mod definitions;
 mod indexes;
 pub(in crate::cluster::swarm) mod kept_moments;
 mod refusals;
@@ -20,7 +21,7 @@ use keypact_migrate::feeds::FeedOffer;
 use keypact_migrate::finish::FinishRequest;
 use keypact_migrate::{export, import};
 use keypact_resp::{Value, encode_command};
-use keypact_simulator::{MILLISECOND_NS, Random, Violation};
+use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 
 use self::indexes::Aliases;
 use super::application::{Application, DATABASES, SOON_MS, arguments};
@@ -41,7 +42,7 @@ const BURSTS_PER_ROUND: usize = 4;
 /// A follower runs this long before each comparison, until one finds no difference.
 const PAUSES_MS: [u64; 5] = [200, 400, 1_200, 4_000, 20_000];
 
-pub(in crate::cluster::swarm) type Script = fn(&mut Rehearsal<'_>) -> Result<(), Violation>;
+pub(in crate::cluster::swarm) type Script = fn(&mut Rehearsal<'_>, &mut Counters) -> Result<(), Violation>;
 
 #[derive(Clone, Copy)]
 enum Side {
@@ -56,13 +57,13 @@ pub(in crate::cluster::swarm) struct Rehearsal<'a> {
     only: Option<u64>,
 }
 
-pub(super) fn run(script: Script, random: Random) -> Result<(), Violation> {
+pub(super) fn run(script: Script, random: Random, counters: &mut Counters) -> Result<(), Violation> {
     NewCluster::with(1, None, random, |cluster| {
         let only = cluster.random.pick(&[None, None, None, Some(0), Some(1)]);
         cluster.log(&format!("(a rehearsal, limited to database {only:?})"));
         let mut rehearsal = Rehearsal { cluster, application: Application::default(), only };
         rehearsal.prepare()?;
-        script(&mut rehearsal)
+        script(&mut rehearsal, counters)
     })
 }
 
@@ -284,7 +285,7 @@ fn start_import(cluster: &mut NewCluster, database: Option<u64>, scan: bool) -> 
     })
 }
 
-pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+pub(super) fn import(rehearsal: &mut Rehearsal<'_>, _: &mut Counters) -> Result<(), Violation> {
     let database = rehearsal.only;
     let scan = rehearsal.cluster.random.chance(250_000);
     let start = |cluster: &mut NewCluster| start_import(cluster, database, scan);
@@ -295,7 +296,7 @@ pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     refusals::rehearse(scan, rehearsal.cluster.random.fork())
 }
 
-pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+pub(super) fn export(rehearsal: &mut Rehearsal<'_>, _: &mut Counters) -> Result<(), Violation> {
     let database = rehearsal.only;
     let start = |cluster: &mut NewCluster| {
         cluster.start_follower(move |source, on_start| {
@@ -314,28 +315,30 @@ pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     indexes::rehearse(rehearsal, Side::Cluster, Aliases::Visible, start)
 }
 
+fn start_backup(cluster: &mut NewCluster, backup: &FollowedBackup) -> Tool<()> {
+    let files = Arc::clone(&backup.files);
+    let compresses = cluster.random.chance(500_000);
+    cluster.start_follower(move |source, on_start| {
+        let options = follow::Options {
+            source: source.clone(),
+            target: "memory://backup".into(),
+            protection: Protection::None,
+            compresses,
+            rate: 0,
+            offer: offer(),
+            full_every: Duration::ZERO,
+            keep: None,
+            readers_every: Duration::ZERO,
+            json: false,
+        };
+        follow::run(&options, || files.location(0, true), on_start)
+    })
+}
+
 /// The moment after each round must be restored exactly.
-pub(super) fn backup(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
+pub(super) fn backup(rehearsal: &mut Rehearsal<'_>, counters: &mut Counters) -> Result<(), Violation> {
     let backup = FollowedBackup::new();
-    let start = |cluster: &mut NewCluster| {
-        let files = Arc::clone(&backup.files);
-        let compresses = cluster.random.chance(500_000);
-        cluster.start_follower(move |source, on_start| {
-            let options = follow::Options {
-                source: source.clone(),
-                target: "memory://backup".into(),
-                protection: Protection::None,
-                compresses,
-                rate: 0,
-                offer: offer(),
-                full_every: Duration::ZERO,
-                keep: None,
-                readers_every: Duration::ZERO,
-                json: false,
-            };
-            follow::run(&options, || files.location(0, true), on_start)
-        })
-    };
+    let start = |cluster: &mut NewCluster| start_backup(cluster, &backup);
     let mut tool = start(rehearsal.cluster);
     let mut moments = Vec::new();
     for _ in 0..ROUNDS {
@@ -354,5 +357,5 @@ pub(super) fn backup(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
             require_equal(&restored.unwrap_or_default(), &expected)?;
         }
     }
-    Ok(())
+    definitions::rehearse(rehearsal.cluster.random.fork(), counters)
 }

@@ -5,14 +5,8 @@
 //! | `stranger-is-refused` | before the restore, the command refuses the new cluster and adds nothing to its target |
 //! | `kept-moment-stays` | at the end, the moments of both clusters are restored exactly, although `--keep` covers only the new one's |
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use keypact_backup::internal::Keys;
-use keypact_migrate::backup::keyspaces::Regions;
-use keypact_migrate::backup::ranges;
-use keypact_migrate::backup::restore::Restore;
-use keypact_migrate::backup::session::Session;
 use keypact_migrate::host;
 use keypact_simulator::{Counters, Random, Violation};
 
@@ -46,7 +40,7 @@ pub(in crate::cluster::swarm) fn run(mut random: Random, counters: &mut Counters
     NewCluster::replacement(random, |cluster| {
         let mut script = Script::in_cluster(cluster, remains)?;
         script.check_refusal()?;
-        script.restore_latest()?;
+        script.backup.restore_into(script.rehearsal.cluster, None)?;
         script.follow_until_killed(2)?;
         script.check_moments(counters)
     })?;
@@ -97,24 +91,6 @@ impl<'a> Script<'a> {
             format!(
                 "the command has followed an empty cluster, and its full backups are {after:?} after {before:?}"
             )
-        })
-    }
-
-    fn restore_latest(&mut self) -> Result<(), Violation> {
-        let files = Arc::clone(&self.backup.files);
-        self.rehearsal.cluster.run(move |server| {
-            let restore = Restore {
-                at_ms: None,
-                keyspace: None,
-                replaces: false,
-                allows_stale: false,
-                memory_bytes: u64::MAX,
-                allow_no_password: false,
-                skip_users: false,
-                regions: Regions::Keep,
-                connect: &|_| Ok(Session::open_any(server)?),
-            };
-            restore.run(ranges::open(files.location(0, false)?)?, &Keys::default()).map(drop)
         })
     }
 }
