@@ -32,7 +32,7 @@ pub(super) use self::evictions::Evictions;
 pub(super) use self::filters::Filters;
 pub(super) use self::histories::Histories;
 pub(super) use self::mirrors::Mirrors;
-pub(super) use self::panics::{Panics, StopWatch};
+pub(super) use self::panics::{Panics, StopWatch, draw_refusal};
 pub(super) use self::queues::Queues;
 pub(super) use self::quotas::Quotas;
 pub(super) use self::resends::{COMMAND_TIMEOUT_MS, Resends};

@@ -20,7 +20,7 @@ use keypact_simulator::{MILLISECOND_NS, Observer, Outage, Random, Violation};
 use crate::clients::{self, Answer, WholeNode, Workload, require, unexpected};
 use crate::cluster::ClusterProcess;
 use crate::cluster::history::items;
-use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
+use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::node::disk::NodeDisk;
 
 type Client<'a> = clients::Client<'a, Purpose>;
@@ -69,6 +69,18 @@ pub(in crate::cluster::swarm) struct Panics {
     unchecked: BTreeSet<Site>,
 }
 
+/// The operator's request for one of the entries at which replicas have stopped, if there is any.
+pub(in crate::cluster::swarm) fn draw_refusal(stage: &Stage, random: &mut Random) -> Option<String> {
+    let stops: Vec<&String> = stage.stops.values().flatten().collect();
+    if stops.is_empty() {
+        return None;
+    }
+    let entry = random.pick(&stops);
+    // The bug is the same at every replica, so it is safe not to wait for all of them.
+    let option = random.pick(&["", "FORCE"]);
+    Some(format!("KEYSPACE REFUSE {entry} {option}"))
+}
+
 impl Panics {
     /// The generator is left as it is.
     pub(in crate::cluster::swarm) fn new(stage: Shared, random: &Random) -> Panics {
@@ -98,15 +110,9 @@ impl Panics {
 
     fn refuse(&self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
-        let stops: Vec<&String> = stage.stops.values().flatten().collect();
-        if stops.is_empty() {
-            return;
-        }
-        let entry = client.random.pick(&stops);
-        // The bug is the same at every replica, so it is safe not to wait for all of them.
-        let option = client.random.pick(&["", "FORCE"]);
+        let Some(request) = draw_refusal(&stage, client.random) else { return };
         client.connect_anywhere(500_000);
-        stage.call(client, 0, Purpose::Refusal, &[format!("KEYSPACE REFUSE {entry} {option}")], 0);
+        stage.call(client, 0, Purpose::Refusal, &[request], 0);
     }
 
     fn check(&self, site: Site, reply: &Value) -> Result<(), Violation> {

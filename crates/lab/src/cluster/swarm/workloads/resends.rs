@@ -11,7 +11,7 @@ use keypact_simulator::{MILLISECOND_NS, Violation};
 
 use crate::clients::{self, Answer, NO_REPLY, Workload, is_cut_short, require};
 use crate::cluster::history::items;
-use crate::cluster::swarm::stage::{Class, Shared, Site, is_uncertain, think_ns};
+use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, is_uncertain, think_ns};
 use crate::cluster::transactions::workload::multi;
 use crate::exemptions::Exemption;
 
@@ -37,8 +37,7 @@ impl Resends {
     }
 
     /// Checks the errors that a node has sent for an intact site.
-    fn check_errors(&self, answer: &Answer) -> Result<(), Violation> {
-        let stage = self.stage.borrow();
+    pub(in crate::cluster::swarm) fn check_errors(stage: &Stage, answer: &Answer) -> Result<(), Violation> {
         let may_relocate = stage.conditions.relocating_ns >= Some(answer.sent_ns);
         let is_explained = |reply: &Value| {
             let mentions = |text: &str| matches!(reply, Value::Error(error) if error.message.contains(text));
@@ -106,7 +105,7 @@ impl Workload for Resends {
     ) -> Result<(), Violation> {
         // `screen` makes up errors of its own, so this must come before it.
         if self.stage.borrow().is_intact(site) {
-            self.check_errors(&answer)?;
+            Resends::check_errors(&self.stage.borrow(), &answer)?;
         }
         let stage = &mut *self.stage.borrow_mut();
         let has_succeeded = stage.screen(&[site], &mut answer)?;

@@ -24,6 +24,10 @@ pub(super) enum Event {
     Relocates,
     /// A fault is about to hit a node.
     Struck,
+    /// A node has been cut off, so it will not learn of its successors.
+    Isolated,
+    /// A write is about to stop a partition of the keyspace.
+    Panics,
 }
 
 #[derive(Clone, Copy, Debug)]

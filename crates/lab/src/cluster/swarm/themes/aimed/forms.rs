@@ -76,3 +76,11 @@ pub(super) const READS: &[Form] = &[
     form("EVAL return(redis.call('get',KEYS[1])) 1 $a", &[Contents(0)]),
     form("EVAL_RO return(redis.call('get',ARGV[1])) 1 $a-none $a", &[Contents(0)]),
 ];
+
+/// Transactions that write nothing.
+pub(super) const SNAPSHOTS: &[Form] = &[
+    form("MGET $a $b", &[Contents(0), Contents(1)]),
+    form("MULTI; GET $a; GET $b; EXEC", &[Contents(0), Contents(1)]),
+    form("MULTI; GET $a; GET $b; DEL $a-none; EXEC", &[Contents(0), Contents(1), Unchecked]),
+    form("MULTI; EVAL return(redis.call('get',KEYS[1])) 1 $a; GET $b; EXEC", &[Contents(0), Contents(1)]),
+];

@@ -4,19 +4,25 @@
 //! - [`probes`] go to the node at which something has just changed, and to all nodes after each write. The [`ledger`] judges them.
 //! - [`races`] set a command, a deadline or an eviction against the locks of a transaction.
 //!
+//! [`depositions`] and [`stops`] are themes of their own, in which the same probes meet longer faults.
+//!
 //! The [`cues`] come from inside the nodes, but they decide only when and where a client acts. All checks use replies alone.
 
 mod cues;
+mod depositions;
 mod forms;
 mod ledger;
 mod probes;
 mod races;
+mod stops;
 mod strikes;
 
 use keypact_resp::Value;
 use keypact_simulator::{FaultKind, FaultSet, MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Swarm};
 
 pub(in crate::cluster::swarm) use self::cues::{Cue, CueWatch};
+pub(super) use self::depositions::DeposedLeaders;
+pub(super) use self::stops::StoppedReplicas;
 use super::Theme;
 use crate::cluster::history::items;
 use crate::cluster::keyspace::Replication;

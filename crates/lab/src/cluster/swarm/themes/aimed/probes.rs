@@ -14,8 +14,8 @@ use super::forms::{self, Form, Word};
 use super::ledger::{ID_BYTES, Ledger, Promise};
 use super::{KEYSPACES, POLL_NS, expand, take_new_cues, words};
 use crate::clients::{self, Answer, Workload, require};
-use crate::cluster::swarm::stage::{Shared, is_uncertain};
-use crate::cluster::swarm::workloads::COMMAND_TIMEOUT_MS;
+use crate::cluster::swarm::stage::{Shared, Stage, is_uncertain};
+use crate::cluster::swarm::workloads::{COMMAND_TIMEOUT_MS, Resends};
 
 type Client<'a> = clients::Client<'a, ()>;
 
@@ -25,15 +25,26 @@ const READ_CHECKED: &str = "aimed-read-checked";
 const FOLLOWER_READ_CHECKED: &str = "aimed-follower-read-checked";
 const REPEAT_CHECKED: &str = "aimed-repeat-checked";
 const STALENESS_BOUNDED: &str = "aimed-staleness-bounded";
+pub(super) const ISOLATED_READ_CHECKED: &str = "aimed-isolated-read-checked";
+pub(super) const REFUSED_BY_STOP: &str = "aimed-write-refused-by-stop";
 
 /// Each keyspace has two keys, on either side of any split.
-const KEYS: usize = 2 * KEYSPACES;
+pub(super) const KEYS: usize = 2 * KEYSPACES;
 const CONNECTIONS_PER_NODE: usize = 48;
 /// Writes take only the first connections of a node, so that a node that holds them all still gets reads.
 const WRITING_CONNECTIONS: usize = 16;
 /// The chance of a write at each poll, without any cue.
 const UNPROMPTED_PPM: u32 = 4_000;
 const MAX_STALENESS_MS: u64 = 300;
+/// The writes that surround a fault are spread over this time.
+const VOLLEY_MS: u64 = 30;
+
+pub(super) fn key_name(stage: &Stage, key: usize) -> String {
+    let site = stage.site(key / 2);
+    // The keys of a keyspace take the first and the last position, so any split separates them.
+    let position = 3 * (key as u64 % 2);
+    stage.stem(site, position, &format!("aimed{key}"))
+}
 
 #[derive(Clone, Debug)]
 struct Probe {
@@ -43,12 +54,20 @@ struct Probe {
     id: Option<usize>,
     word: String,
     is_repeat: bool,
+    is_at_isolated_node: bool,
 }
 
 impl Probe {
     fn new(form: Form, key: usize, random: &mut Random) -> Probe {
         let other = (key + 1 + random.index(KEYS - 1)) % KEYS;
-        Probe { form, keys: [key, other], id: None, word: String::new(), is_repeat: false }
+        Probe {
+            form,
+            keys: [key, other],
+            id: None,
+            word: String::new(),
+            is_repeat: false,
+            is_at_isolated_node: false,
+        }
     }
 }
 
@@ -72,6 +91,10 @@ pub(super) struct Probes {
     bounded_since_ns: Option<u64>,
     /// The keys that need a final read.
     unread: BTreeSet<usize>,
+    /// The node that was last isolated, with each key whose next write it has yet to be asked for.
+    isolated: BTreeSet<(NodeId, usize)>,
+    /// Whether writes within one partition must also keep the property `no-early-uncertain` of [`Resends`].
+    checks_uncertainty: bool,
 }
 
 impl Probes {
@@ -86,7 +109,13 @@ impl Probes {
             bounded_keyspace: random.chance(500_000).then(|| random.index(KEYSPACES)),
             bounded_since_ns: None,
             unread: (0..KEYS).collect(),
+            isolated: BTreeSet::new(),
+            checks_uncertainty: false,
         }
+    }
+
+    pub(super) fn checking_uncertainty(self) -> Probes {
+        Probes { checks_uncertainty: true, ..self }
     }
 
     fn any_node(&self, random: &mut Random) -> NodeId {
@@ -117,6 +146,36 @@ impl Probes {
         self.schedule(client, node, probe, within_ms);
     }
 
+    /// Writes every key at the other nodes.
+    fn write_without(&mut self, client: &mut Client<'_>, isolated: NodeId) {
+        let nodes = (1..=self.stage.borrow().nodes).map(NodeId);
+        let others: Vec<NodeId> = nodes.filter(|node| *node != isolated).collect();
+        self.isolated = (0..KEYS).map(|key| (isolated, key)).collect();
+        for key in 0..KEYS {
+            let node = client.random.pick(&others);
+            self.write(client, node, key, VOLLEY_MS);
+        }
+    }
+
+    /// Reads the key with each other one, because an isolated node can answer only if it has led the partitions of both.
+    fn read_at_isolated(&mut self, client: &mut Client<'_>, node: NodeId, key: usize) {
+        for other in (0..KEYS).filter(|other| *other != key) {
+            let form = client.random.pick(forms::SNAPSHOTS);
+            let read = Probe::new(form, key, client.random);
+            self.schedule(client, node, Probe { keys: [key, other], is_at_isolated_node: true, ..read }, 0);
+        }
+    }
+
+    /// Writes both keys of a keyspace twice at every node.
+    fn write_everywhere(&mut self, client: &mut Client<'_>, keyspace: usize) {
+        let nodes = self.stage.borrow().nodes;
+        for node in (1..=nodes).map(NodeId) {
+            for side in [0, 0, 1, 1] {
+                self.write(client, node, 2 * keyspace + side, VOLLEY_MS);
+            }
+        }
+    }
+
     fn follow(&mut self, client: &mut Client<'_>, Cue { event, node, keyspace }: Cue) {
         let key = 2 * keyspace + client.random.index(2);
         let (reads_within_ms, writes_within_ms): (&[u64], &[u64]) = match event {
@@ -126,6 +185,8 @@ impl Probes {
             Event::Struck => (&[], &[2, 2]),
             Event::Follows => (&[0], &[]),
             Event::Prepared => return,
+            Event::Isolated => return self.write_without(client, node),
+            Event::Panics => return self.write_everywhere(client, keyspace),
         };
         for within_ms in reads_within_ms {
             let key = 2 * keyspace + client.random.index(2);
@@ -187,13 +248,7 @@ impl Probes {
             self.read(client, node, probe.keys[0], within_ms);
         }
         let stage = self.stage.borrow();
-        let name_of = |key: usize| {
-            let site = stage.site(key / 2);
-            // The keys of a keyspace take the first and the last position, so any split separates them.
-            let position = 3 * (key as u64 % 2);
-            stage.stem(site, position, &format!("aimed{key}"))
-        };
-        let [a, b] = probe.keys.map(name_of);
+        let [a, b] = probe.keys.map(|key| key_name(&stage, key));
         let id = format!("{:0ID_BYTES$}", probe.id.unwrap_or(0));
         let commands =
             expand(probe.form.template, &[("$a", &a), ("$b", &b), ("$id", &id), ("$word", &probe.word)]);
@@ -208,6 +263,9 @@ impl Probes {
             self.unread.insert(key);
             for node in (1..=nodes).map(NodeId) {
                 self.read(client, node, key, 0);
+                if self.isolated.remove(&(node, key)) {
+                    self.read_at_isolated(client, node, key);
+                }
             }
         }
     }
@@ -292,6 +350,7 @@ impl Probes {
             }
         }
         self.stage.borrow_mut().counters.add(REPEAT_CHECKED, probe.is_repeat.into());
+        self.stage.borrow_mut().counters.add(ISOLATED_READ_CHECKED, probe.is_at_isolated_node.into());
         match &contents {
             [Some(a), Some(b)] => self.ledger.check_snapshot(keys, [a, b]),
             _ => Ok(()),
@@ -316,8 +375,14 @@ impl Probes {
             // Another copy may be applied, whatever became of this one.
             let node = self.any_node(client.random);
             self.schedule(client, node, Probe { is_repeat: true, ..probe.clone() }, 50);
-        } else if matches!(reply, Value::Error(_)) && !is_uncertain(reply) {
+        } else if let Value::Error(error) = reply
+            && !is_uncertain(reply)
+        {
             self.ledger.refuse(id);
+            self.stage
+                .borrow_mut()
+                .counters
+                .add(REFUSED_BY_STOP, error.message.starts_with("STOPPED").into());
         }
     }
 }
@@ -345,6 +410,9 @@ impl Workload for Probes {
             self.take_staleness_answer(&answer, client.now_ns);
             return Ok(());
         };
+        if self.checks_uncertainty && !probe.form.has("$b") {
+            Resends::check_errors(&self.stage.borrow(), &answer)?;
+        }
         let has_succeeded = self.stage.borrow().screen(&[], &mut answer)?;
         if has_succeeded {
             self.check(client, &probe, &answer).map_err(|Violation { property, detail }| {
