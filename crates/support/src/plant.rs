@@ -158,7 +158,7 @@ bugs! {
     (StallSkipsSettling, "stall-skips-settling", "swarm", "a node falls back on its old catalog right after a stall"),
     (InheritedLeasesForgotten, "inherited-leases-forgotten", "swarm", "a new leader of the catalog does not wait for the leases that its predecessor has granted"),
     (BackupKeepsFirstRows, "backup-keeps-first-rows", "swarm", "a followed backup misses later changes of users, functions and indexes"),
-    (StoppedReplicaRefusesResend, "stopped-replica-refuses-resend", "swarm", "a stopped replica reports a resent write as not applied, although its first copy is in the log"),
+    (StoppedReplicaRefusesResend, "stopped-replica-refuses-resend", "swarm", "a stopped replica turns a resent write away at once, although its first copy may be in the log"),
     (ReadOnlyCommitUnproven, "read-only-commit-unproven", "swarm", "a transaction that wrote nothing is confirmed without proof of leadership"),
 }
 
