@@ -178,7 +178,11 @@ impl Slot {
         let kind = collection.kind();
         match collection.into_stored() {
             Stored::Packed(count, items) => Slot::inline(key, kind, &[&count, &items]),
-            Stored::Paged(collection) => Slot::of_paged(key, Paged::Collection(collection)),
+            Stored::Paged(mut collection) => {
+                // What a command has borrowed from runs, or unsealed of them, must not pass to the next one.
+                collection.release_runs();
+                Slot::of_paged(key, Paged::Collection(collection))
+            }
         }
     }
 

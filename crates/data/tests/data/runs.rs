@@ -239,6 +239,30 @@ fn a_write_to_all_runs_does_not_bring_them_all_into_memory() {
     assert_eq!(cold.partition.state_hash(), plain.partition.state_hash());
 }
 
+/// The result kept the count of the runs that had been unsealed for it. So the next write, on the main thread, wrote them back.
+#[test]
+fn a_write_that_reads_nothing_from_disk_writes_nothing_after_a_stored_result() {
+    let mut quiet_writes = 0;
+    for removed in 1..20 {
+        let mut replica = Replica::new();
+        let (area, _) = crate::spill::attach(&mut replica);
+        fill(&mut replica, 400, 8);
+        let members: Vec<String> = (0..removed).map(|n| format!("m{n}")).collect();
+        replica.run(&format!("SADD other {}", members.join(" ")));
+        spill_all(&mut replica);
+        replica.run("SDIFFSTORE set0 set0 other");
+        for member in members {
+            let before = area.counts();
+            replica.run(&format!("SADD set0 {member}"));
+            if area.counts().read_bytes == before.read_bytes {
+                assert_eq!(area.counts().written_bytes, before.written_bytes, "{member} of {removed}");
+                quiet_writes += 1;
+            }
+        }
+    }
+    assert!(quiet_writes > 10, "{quiet_writes}");
+}
+
 #[test]
 fn removed_items_give_their_space_back() {
     let mut replica = Replica::new();
