@@ -190,6 +190,7 @@ impl<T> Client<'_, T> {
         self.connection.calls.push_back(Call {
             purpose,
             token: self.common.last_token,
+            node: self.connection.node,
             sent_ns: self.now_ns,
             first_place: self.connection.next_place,
             calm_names,

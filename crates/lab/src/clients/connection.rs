@@ -10,6 +10,16 @@ use super::unexpected;
 
 /// The message of the `UNCERTAIN` that stands for a missing reply.
 pub(crate) const NO_REPLY: &str = "no reply";
+/// The message of the `CLUSTERDOWN` that stands for a command that reached no node.
+pub(crate) const NO_CONNECTION: &str = "connection refused";
+
+/// Where and when a call ran.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Span {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) sent_ns: u64,
+    pub(crate) now_ns: u64,
+}
 
 /// The end of a call.
 #[derive(Debug, Default)]
@@ -20,6 +30,7 @@ pub(crate) struct Answer {
     pub(crate) returned_ns: Vec<u64>,
     /// The place of the first command on its connection.
     pub(crate) first_place: u64,
+    pub(crate) node: Option<NodeId>,
     pub(crate) sent_ns: u64,
     pub(crate) now_ns: u64,
     /// Whether the connection has failed, so that the driver made up some replies.
@@ -27,6 +38,10 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    pub(crate) fn span(&self) -> Span {
+        Span { node: self.node, sent_ns: self.sent_ns, now_ns: self.now_ns }
+    }
+
     pub(crate) fn last(&self) -> &Value {
         self.replies.last().expect("a call has a command")
     }
@@ -43,6 +58,7 @@ pub(super) struct Call<T> {
     pub(super) purpose: T,
     /// Identifies the wake-up for its timeout.
     pub(super) token: u64,
+    pub(super) node: Option<NodeId>,
     pub(super) sent_ns: u64,
     pub(super) first_place: u64,
     /// The names of the workload's commands, if they were sent while the cluster was calm.
@@ -69,14 +85,17 @@ impl<T> Call<T> {
         let is_broken = self.replies.iter().any(Option::is_none);
         let fill = |(place, reply): (u64, Option<(Value, u64)>)| match reply {
             Some(reply) => reply,
-            None if place >= refused_place => (Value::error("CLUSTERDOWN", "connection refused"), now_ns),
+            None if place >= refused_place => (Value::error("CLUSTERDOWN", NO_CONNECTION), now_ns),
             None => (Value::error("UNCERTAIN", NO_REPLY), now_ns),
         };
         let (replies, returned_ns) =
             (self.first_place..).zip(self.replies).skip(self.prelude).map(fill).unzip();
         let first_place = self.first_place + self.prelude as u64;
         let sent_ns = self.sent_ns;
-        (self.purpose, Answer { replies, returned_ns, first_place, sent_ns, now_ns, is_broken })
+        (
+            self.purpose,
+            Answer { replies, returned_ns, first_place, node: self.node, sent_ns, now_ns, is_broken },
+        )
     }
 }
 

@@ -25,7 +25,7 @@ use keypact_simulator::{Counters, Judged, Process, Violation};
 
 pub(crate) use self::client::{Client, Controls, parse_command};
 pub(crate) use self::conditions::is_unavailable;
-pub(crate) use self::connection::{Answer, NO_REPLY};
+pub(crate) use self::connection::{Answer, NO_CONNECTION, NO_REPLY, Span};
 pub(crate) use self::driver::{ACT, Driver};
 pub(crate) use self::mix::{Director, Mix, Phase};
 use crate::node::process::{NodeReply, NodeRequest};

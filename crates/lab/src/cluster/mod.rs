@@ -8,6 +8,7 @@ mod caching;
 mod changes;
 mod clients;
 mod contract;
+mod deliveries;
 mod feeds;
 mod history;
 mod judge;

@@ -10,6 +10,7 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
+use super::deliveries::Deliveries;
 use super::relocations::{Injector, RelocationWatch, is_relocating};
 use crate::clients::{WholeNode, require};
 use crate::node::disk::NodeDisk;
@@ -23,6 +24,7 @@ pub(crate) struct ClusterProcess {
     driver: NodeDriver<dyn Engine>,
     /// The clocks at its last step.
     pub(super) context: Context,
+    pub(super) deliveries: Deliveries,
     started_ns: u64,
     /// Steps after which writes had to wait for the memory budget.
     paced_steps: u64,
@@ -63,6 +65,7 @@ impl ClusterProcess {
     }
 
     fn serve(&mut self, client: ClientId, request: NodeRequest, out: &mut Effects<Self>) {
+        self.deliveries.commands.push(request.command.clone());
         let connection = request.connection;
         // The server, too, serves no client before it has joined.
         let is_joining =
@@ -128,6 +131,7 @@ impl Process for ClusterProcess {
             injector: Injector::new(driver.node(), seed),
             driver,
             context,
+            deliveries: Deliveries::default(),
             started_ns: context.now_ns,
             paced_steps: 0,
             samples: Samples::default(),
@@ -148,19 +152,27 @@ impl Process for ClusterProcess {
         self.injector.pass_time(&mut disk.aimed_faults, context.now_ns.saturating_sub(self.context.now_ns));
         self.context = context;
         self.samples.begin_batch();
+        self.deliveries
+            .begin_step(disk.full_during_ns.contains(&0) || self.driver.is_held_up(context.now_ns));
         for input in batch.drain(..) {
             match input {
                 ProcessInput::Peer { .. } if self.injector.drops_messages() => {}
                 ProcessInput::Peer { from, .. }
                     if disk.guards.as_ref().is_some_and(|guards| !guards.accepts_frame(from)) => {}
-                ProcessInput::Peer { from, message } => match self.driver.receive(from, message, context) {
-                    Some(_) if disk.admits_gateways => self.admit_gateway(from),
-                    Some(_) => self.admit(from),
-                    None => {}
-                },
+                ProcessInput::Peer { from, message } => {
+                    self.deliveries.add_frame(from, &message);
+                    match self.driver.receive(from, message, context) {
+                        Some(_) if disk.admits_gateways => self.admit_gateway(from),
+                        Some(_) => self.admit(from),
+                        None => {}
+                    }
+                }
                 ProcessInput::Client { client, request } => self.serve(client, request, out),
                 ProcessInput::WakeUp => self.driver.wake(disk, context, |node| self.samples.take(node)),
-                ProcessInput::Unreachable(peer) => self.driver.step(Event::Unreachable(peer), context),
+                ProcessInput::Unreachable(peer) => {
+                    self.deliveries.resets.push(peer);
+                    self.driver.step(Event::Unreachable(peer), context);
+                }
                 ProcessInput::DiskDone { token, ok } => {
                     if self.driver.disk_done(token, ok, disk, context).is_none() {
                         return out.stop("a disk job failed");

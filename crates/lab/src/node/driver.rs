@@ -108,6 +108,8 @@ pub(crate) struct World {
     /// The number of commands that each tracking connection has sent.
     tracked: BTreeMap<SessionId, u64>,
     disk_jobs: Vec<(u64, DiskWork)>,
+    /// By token, when the simulator got each disk job that it has not completed.
+    disk_jobs_began_ns: BTreeMap<u64, u64>,
     alarm: Alarm,
     workers: Workers,
     /// The jobs of this batch, and the groups whose leader changed in it.
@@ -238,6 +240,7 @@ fn recover(
         last_push: BTreeMap::new(),
         tracked: BTreeMap::new(),
         disk_jobs: Vec::new(),
+        disk_jobs_began_ns: BTreeMap::new(),
         alarm: Alarm::OFF,
         workers: Workers::new(disk.workers, seed, now_ns),
         spawned: Vec::new(),
@@ -346,6 +349,7 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
             out.reply(client, NodeReply { connection, place, value });
         }
         for (token, work) in world.disk_jobs.drain(..) {
+            world.disk_jobs_began_ns.insert(token, context.now_ns);
             out.disk(token, work);
         }
         if world.failed {
@@ -368,6 +372,7 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         if !ok {
             disk.memory().fail_syncs(1);
         }
+        self.world_mut().disk_jobs_began_ns.remove(&token);
         let event = match self.world_mut().jobs.complete(token) {
             Some(Job::Log) => {
                 let durable = self.world_mut().finish_write()?;

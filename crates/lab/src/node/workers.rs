@@ -135,6 +135,8 @@ pub(crate) struct Workers {
     started: u64,
     started_ns: u64,
     next_stall_ns: u64,
+    /// The end of the last job that was delayed by more than a straggler is.
+    stalled_until_ns: u64,
     pub(super) coverage: Counters,
 }
 
@@ -144,6 +146,7 @@ impl Workers {
         Workers {
             model,
             next_stall_ns: now_ns + random.below(model.stall_gap_ns + 1),
+            stalled_until_ns: 0,
             random,
             running: BTreeMap::new(),
             started: 0,
@@ -162,10 +165,17 @@ impl Workers {
         !self.running.is_empty()
     }
 
+    pub(super) fn is_stalled(&self, now_ns: u64) -> bool {
+        now_ns <= self.stalled_until_ns
+    }
+
     pub(super) fn start(&mut self, job: Job, now_ns: u64) {
         let long_delay_ns = if job.cost_ns() >= LONG_NS { self.model.long_delay_ns } else { 0 };
         let delay_ns = self.draw_delay_ns(now_ns);
         let done_ns = now_ns + job.cost_ns() + long_delay_ns + delay_ns;
+        if long_delay_ns + delay_ns > STRAGGLER_NS {
+            self.stalled_until_ns = self.stalled_until_ns.max(done_ns);
+        }
         self.started += 1;
         self.running.insert((done_ns, self.started), job);
     }

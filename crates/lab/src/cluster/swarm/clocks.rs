@@ -1,4 +1,4 @@
-//! Tells the workloads when a node did not know the cluster's time, so that they excuse only what the manual allows for that.
+//! Tells the workloads which clocks were wrong, so that they excuse only what the manual allows for that.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::node::driver::CLOCK_REBASED;
 /// The cluster version from which a feed repeats its times after a rebase.
 const RECORDED_REBASES_VERSION: u32 = 4;
 /// The cluster version from which deadlines can be provisional.
-const CLUSTER_TIME_VERSION: u32 = 5;
+pub(super) const CLUSTER_TIME_VERSION: u32 = 5;
 /// A clock counts as right within this error.
 const RIGHT_WITHIN_MS: u64 = 50;
 
@@ -64,18 +64,17 @@ impl Observer<ClusterProcess> for ClockWatch {
         if stage.clocks_jump && error_ms > RIGHT_WITHIN_MS {
             self.wrong.insert(id);
             // A node that has to guess takes its own clock for the majority's.
-            let is_guessing = stage.has(Feature::Upgrade)
-                && node.cluster_version() < CLUSTER_TIME_VERSION
-                && !self.confirmed.contains(&id);
+            let is_guessing = || {
+                stage.has(Feature::Upgrade)
+                    && node.cluster_version() < CLUSTER_TIME_VERSION
+                    && stage.faults.may_lack_time(now_ns, now_ns)
+            };
             stage.were_most_clocks_wrong =
-                stage.were_most_clocks_wrong || is_guessing || are_too_many(&self.wrong, stage);
+                stage.were_most_clocks_wrong || is_guessing() || are_too_many(&self.wrong, stage);
         }
         // A command can come in the same step as the confirmation, but before it.
         if !self.confirmed.contains(&id) {
             stage.last_unconfirmed_ns = Some(now_ns);
-            if node.cluster_version() < CLUSTER_TIME_VERSION {
-                stage.last_guess_ns = Some(now_ns);
-            }
             if node.members().is_time_confirmed() {
                 self.confirmed.insert(id);
             }

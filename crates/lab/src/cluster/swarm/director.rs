@@ -104,7 +104,7 @@ impl SwarmDirector {
     fn settle(&self, now_ns: u64) -> Vec<String> {
         let stage = self.stage.borrow();
         // A change out of gossip would wait for ever for a node whose disk is corrupt.
-        let has_failed_node = !stage.conditions.failed_nodes(now_ns).is_empty();
+        let has_failed_node = !stage.faults.failed_nodes(now_ns).is_empty();
         let blocked =
             stage.keyspaces.iter().filter(|each| has_failed_node && each.class != Class::Linearizable);
         let mut commands: Vec<String> =
@@ -150,7 +150,7 @@ impl Workload for SwarmDirector {
         } else if let [.., info @ Value::Map(_), moves] = &answer.replies[..] {
             self.is_restoring = field(info, "restoring") != Some(&Value::Integer(0));
             let stage = self.stage.borrow();
-            let failed = stage.conditions.failed_nodes(client.now_ns);
+            let failed = stage.faults.failed_nodes(client.now_ns);
             let is_blocked = |row| Exemption::BlockedMove.applies(awaits_one_of(&failed, row));
             let have_moves_ended = items(moves).is_some_and(|rows| rows.iter().all(is_blocked));
             if have_moves_ended && !self.is_restoring && !stage.keyspaces.iter().any(Keyspace::is_being_reset)

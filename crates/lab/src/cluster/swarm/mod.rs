@@ -16,10 +16,10 @@ mod features;
 mod followers;
 pub(super) mod gateways;
 mod health;
+mod injected;
 mod layouts;
 mod open_resets;
 mod operations;
-mod peers;
 pub(super) mod plan;
 pub(crate) mod presets;
 pub(super) mod settings;
@@ -40,14 +40,15 @@ use keypact_simulator::{
 };
 
 use self::clocks::ClockWatch;
+use self::conditions::ConditionWatch;
 use self::director::SwarmDirector;
 pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::health::HealthWatch;
+use self::injected::FaultWatch;
 use self::open_resets::ResetWatch;
 use self::operations::{Backups, Changes, DelayedFrames, Probes, Resets, SlowNode, StandingFault, Stops};
-use self::peers::PeerWatch;
 use self::plan::{Plan, add_observer, loses_disks};
 use self::settings::{Setting, side_generator};
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
@@ -66,8 +67,10 @@ use crate::clients::{Driver, Mix, Workload};
 use crate::node::front;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver =
-    (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, (CueWatch, HealthWatch)))));
+type SwarmObserver = (
+    ClusterWatch,
+    ((FaultWatch, ClockWatch), ((ConditionWatch, ResetWatch), (StopWatch, (CueWatch, HealthWatch)))),
+);
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -515,13 +518,15 @@ impl Scenario for SwarmScenario {
         let clients = assemble_clients(stage, theme, random);
         let stage = Shared::clone(clients.director().stage());
         let setup = plan.assemble(clients, random);
+        let faults = FaultWatch::new(Shared::clone(&stage));
         let clocks = ClockWatch::new(Shared::clone(&stage), &setup.disks);
-        let peers = PeerWatch(Shared::clone(&stage));
+        let conditions = ConditionWatch(Shared::clone(&stage));
         let resets = ResetWatch::new(Shared::clone(&stage));
         let cues = CueWatch::new(Shared::clone(&stage));
         let health = HealthWatch::new(Shared::clone(&stage));
         let stops = StopWatch(stage);
-        let mut setup = add_observer(setup, (clocks, ((peers, resets), (stops, (cues, health)))));
+        let mut setup =
+            add_observer(setup, ((faults, clocks), ((conditions, resets), (stops, (cues, health)))));
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         } else if variations.has_slow_disks || variations.ends_with_probes {

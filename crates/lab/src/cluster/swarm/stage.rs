@@ -13,7 +13,7 @@
 //! intact, so no check needs to know of resets.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use keypact_protocol::NodeId;
@@ -23,10 +23,11 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 use super::conditions::Conditions;
 use super::features::Feature;
 use super::health::Reports;
+use super::injected::{FaultRecord, Scope};
 use super::operations::Backup;
 use super::themes::Cue;
 use super::variations::Variations;
-use crate::clients::{Answer, Client, parse_command, unexpected};
+use crate::clients::{Answer, Client, NO_CONNECTION, NO_REPLY, Span, parse_command, unexpected};
 use crate::cluster::feeds::change::received;
 use crate::cluster::keyspace::Replication;
 use crate::cluster::regions::geography::Geography;
@@ -161,6 +162,7 @@ pub(super) struct Stage {
     /// Whether a partition's clock was rebased.
     pub(super) has_rebased: bool,
     pub(super) conditions: Conditions,
+    pub(super) faults: FaultRecord,
     /// The number of replies that [`Stage::screen`] has seen.
     pub(super) screened_replies: Cell<u64>,
     /// How far the cluster's time may be from the true time, or step, unless clocks jump.
@@ -192,20 +194,10 @@ pub(super) struct Stage {
     pub(super) fills_disks: bool,
     /// Whether the feeds hold only a few changes in memory.
     pub(super) has_small_feeds: bool,
-    /// Whether a request was sent that starts a feed again.
-    pub(super) may_restart_feeds: bool,
     /// Whether a partition's clock was rebased before the upgrade, so that its feed has not repeated its times.
     pub(super) has_unrecorded_rebase: bool,
-    /// When a node last ran that did not know the cluster's time.
+    /// When a node last said that it did not know the cluster's time. Clients may wait for that to end, but it excuses nothing.
     pub(super) last_unconfirmed_ns: Option<u64>,
-    /// The same before cluster version 5, where such a node has to guess.
-    pub(super) last_guess_ns: Option<u64>,
-    /// When a node last ran that took another for dead.
-    pub(super) last_unreachable_ns: u64,
-    /// By node, when it last ran by its last known definitions, because it could not renew its lease on the catalog.
-    pub(super) without_catalog_until_ns: BTreeMap<NodeId, u64>,
-    /// By node, from when on its own clock it will do so, as of its last batch.
-    pub(super) fallback_from_ns: BTreeMap<NodeId, Option<u64>>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
     pub(super) stops: BTreeMap<NodeId, Vec<String>>,
     /// By keyspace name, when a node last ran with such a replica.
@@ -272,7 +264,26 @@ impl Stage {
     pub(super) fn was_stopped(&self, site: Site, since_ns: u64) -> bool {
         let keyspace = self.keyspace(site);
         let was_stopped = |name: &str| self.last_stop_ns.get(name) >= Some(&since_ns);
-        was_stopped(&keyspace.name) || (keyspace.may_have_left && was_stopped("default"))
+        (was_stopped(&keyspace.name) || (keyspace.may_have_left && was_stopped("default")))
+            && self.faults.has_injected_panic(&self.faults.whole_cluster())
+    }
+
+    /// The keyspaces that may hold the keys of these sites, their replicas, and a client's node. Without sites, it is the whole cluster.
+    pub(super) fn scope(&self, sites: &[Site], node: Option<NodeId>) -> Scope {
+        if sites.is_empty() {
+            return self.faults.whole_cluster();
+        }
+        let mut names = BTreeSet::new();
+        for keyspace in sites.iter().map(|site| self.keyspace(*site)) {
+            names.insert(keyspace.prefix.clone());
+            if keyspace.may_have_left {
+                names.insert("default".to_owned());
+            }
+            if keyspace.is_swapped() {
+                names.extend(self.keyspaces.iter().filter(|it| it.is_swapped()).map(|it| it.prefix.clone()));
+            }
+        }
+        self.faults.scope(names, node)
     }
 
     /// The beginning of keys that stay in one partition. `position` is 0 to 3, and decides their side of a split.
@@ -327,15 +338,23 @@ impl Stage {
             .applies(answer.replies.iter().any(is_unsupported) && self.was_below(version, answer.sent_ns))
     }
 
-    /// Whether faults or other features explain this error, for a command that was sent to these sites at that time.
-    pub(super) fn explains(&self, error: &ErrorReply, sites: &[Site], sent_ns: u64) -> bool {
+    /// Whether faults or other features explain this error, for a command that was sent to these sites in that call.
+    pub(super) fn explains(&self, error: &ErrorReply, sites: &[Site], call: Span) -> bool {
         let mut keyspaces = sites.iter().map(|site| self.keyspace(*site));
+        let is_disturbed =
+            |sites| self.has_damaged_values || self.faults.has_disturbed(&self.scope(sites, call.node), call);
         match &*error.code {
-            "TRYAGAIN" | "CLUSTERDOWN" => Exemption::Refused.applies(true),
+            // The driver has made these up. A client's timeout is no promise of the manual, and its connection may predate a crash.
+            "UNCERTAIN" if error.message == NO_REPLY => Exemption::Uncertain.applies(true),
+            "CLUSTERDOWN" if error.message == NO_CONNECTION => Exemption::Refused.applies(true),
+            "CLUSTERDOWN" => Exemption::Refused.applies(is_disturbed(sites)),
+            // A transaction keeps its locks while it waits for another keyspace, or for the node that drives it.
+            "TRYAGAIN" => Exemption::Refused.applies(is_disturbed(&[])),
+            "UNCERTAIN" => Exemption::Uncertain.applies(is_disturbed(&[])),
             "DAMAGED" => Exemption::Refused.applies(self.has_damaged_values),
-            "UNCERTAIN" => Exemption::Uncertain.applies(true),
             "LOADING" => Exemption::Restoring.applies(
-                self.conditions.restoring_ns >= Some(sent_ns) && keyspaces.any(|each| each.may_be_restored),
+                self.conditions.restoring_ns >= Some(call.sent_ns)
+                    && keyspaces.any(|each| each.may_be_restored),
             ),
             "OOM" => Exemption::FullCache
                 .applies(self.has(Feature::Eviction) && keyspaces.any(|each| each.class == Class::Cache)),
@@ -357,13 +376,14 @@ impl Stage {
         is_result: impl Fn(&ErrorReply) -> bool,
     ) -> Result<bool, Violation> {
         let is_intact = sites.iter().all(|site| self.is_intact(*site));
+        let call = answer.span();
         let has_succeeded = answer.error().is_none();
         self.screened_replies.update(|count| count + answer.replies.len() as u64);
         for reply in &mut answer.replies {
             if let Value::Error(error) = reply
                 && !is_result(error)
             {
-                if !self.explains(error, sites, answer.sent_ns) {
+                if !self.explains(error, sites, call) {
                     return Err(unexpected(reply));
                 }
                 if matches!(&*error.code, "LOADING" | "OOM" | "DAMAGED") {
@@ -456,7 +476,9 @@ mod tests {
         stage.keyspaces[1].may_be_restored = true;
         stage.conditions.restoring_ns = Some(10);
         let error = ErrorReply::fixed("LOADING", "a restore is unfinished");
-        let is_explained = |(at, sent_ns)| stage.explains(&error, &[stage.site(at)], sent_ns);
+        let is_explained = |(at, sent_ns)| {
+            stage.explains(&error, &[stage.site(at)], Span { node: None, sent_ns, now_ns: 20 })
+        };
         assert_eq!([(1, 10), (1, 11), (0, 10)].map(is_explained), [true, false, false]);
     }
 

@@ -3,7 +3,7 @@
 use keypact_node::internal::{DefragmentationPass, Job};
 use keypact_node::{Event, Node};
 use keypact_protocol::{Context, GroupId};
-use keypact_simulator::Counters;
+use keypact_simulator::{Counters, MILLISECOND_NS};
 
 use super::spill::Thread;
 use super::{Engine, NodeDriver};
@@ -11,6 +11,8 @@ use crate::node::disk::NodeDisk;
 
 const JOBS_PER_DEFRAGMENTATION: u64 = 64;
 const DEFRAGMENTATION_STEPS: u32 = 16;
+/// The slowest sound disk takes 16 ms for a sync.
+const DISK_JOB_NS_MAX: u64 = 20 * MILLISECOND_NS;
 
 /// Times on the node's monotonic clock, or `u64::MAX`.
 pub(super) struct Alarm {
@@ -55,6 +57,14 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
             }
             inspect(self.node());
         }
+    }
+
+    /// Whether the disk or a worker is keeping a job for longer than it ever does without a fault.
+    pub(crate) fn is_held_up(&self, now_ns: u64) -> bool {
+        let world = self.world();
+        let is_disk_late =
+            world.disk_jobs_began_ns.values().any(|began_ns| began_ns + DISK_JOB_NS_MAX < now_ns);
+        is_disk_late || world.workers.is_stalled(now_ns)
     }
 
     /// Runs a job, and gives its result to the node.

@@ -151,7 +151,9 @@ impl Witnesses {
     /// Returns the number of witnesses that it could check.
     pub(super) fn check(&self, copy: &Contents, claim: Claim<'_>, stage: &Stage) -> Result<u64, Violation> {
         let Claim { property, from_ns, until_ns, covers_gossip, .. } = claim;
-        let may_miss_replica = stage.last_unreachable_ns >= from_ns || stage.geography.is_some();
+        let may_miss_replica = |site| {
+            stage.geography.is_some() || stage.faults.may_be_unreachable(&stage.scope(&[site], None), from_ns)
+        };
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
             let keyspace = stage.keyspace(witness.site);
@@ -169,7 +171,7 @@ impl Witnesses {
                 || Exemption::MissingModule
                     .applies(must_exist && witness.needs_module && self.excuses_modules)
                 || Exemption::PeriodicCopy.applies(!(has_feed() || (covers_gossip && must_exist)))
-                || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica);
+                || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica(witness.site));
             require(is_right, property, || {
                 let verb = if must_exist { "lacks" } else { "has" };
                 format!("the copy of {from_ns} ns {verb} {witness:?}")

@@ -37,7 +37,6 @@ fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
         keyspace.owns_prefix() && keyspace.open_resets.iter().all(|reset| *reset == Feature::Flush)
     };
     stage.focus = adopted.or_else(|| stage.pick(may_keep, random))?;
-    stage.may_restart_feeds = true;
     let keyspace = &mut stage.keyspaces[stage.focus];
     if adopted.is_none() {
         keyspace.leave();

@@ -118,7 +118,6 @@ impl Reset {
             stage.keyspaces[at].may_be_restored |= self.plan.feature == Feature::Restore;
         }
         stage.focus = self.plan.keyspaces[0];
-        stage.may_restart_feeds |= matches!(self.plan.feature, Feature::Drop | Feature::Restore);
         client.connect_anywhere(1_000_000);
         self.state = if self.plan.feature == Feature::Restore {
             self.attempt_restore(stage)

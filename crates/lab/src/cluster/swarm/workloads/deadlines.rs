@@ -16,6 +16,7 @@ use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::history::items;
+use crate::cluster::swarm::clocks::CLUSTER_TIME_VERSION;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
 use crate::exemptions::Exemption;
@@ -199,7 +200,8 @@ impl Workload for Deadlines {
         let entry = &mut self.entries[at];
         stage.screen(&[entry.site], &mut answer)?;
         let is_gossip = stage.keyspace(entry.site).class == Class::Convergent;
-        let is_guessing = stage.last_guess_ns >= Some(answer.sent_ns);
+        let may_lack_time = stage.faults.may_lack_time(answer.sent_ns, answer.now_ns);
+        let is_guessing = may_lack_time && stage.conditions.was_below(CLUSTER_TIME_VERSION, answer.sent_ns);
         // An entry's first call is its write, and all later ones are reads.
         if !entry.is_answered {
             entry.is_answered = true;
@@ -221,8 +223,7 @@ impl Workload for Deadlines {
         // A gossip replica that has restarted counts from a time that may be before the write.
         let is_bounded = excess_ms <= 0
             || Exemption::ClockSkew.applies(excess_ms <= SKEW_MS.cast_signed())
-            || Exemption::UnconfirmedTime
-                .applies(is_gossip && stage.last_unconfirmed_ns >= Some(answer.sent_ns))
+            || Exemption::UnconfirmedTime.applies(is_gossip && may_lack_time)
             || Exemption::OldClock.applies(excess_ms <= SKEW_MS.cast_signed() + error_ms)
             || are_clocks_wrong();
         require(left_ms != NO_DEADLINE && is_bounded, "deadline-is-kept", describe)?;

@@ -14,7 +14,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
 
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Span, Workload, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Shared, think_ns};
 use crate::exemptions::Exemption;
@@ -27,8 +27,9 @@ const ADMIN: usize = 0;
 const TIMEOUT_NS: u64 = 6 * SECOND_NS;
 /// It outlasts a lease.
 const CUT_OFF_NS: u64 = 1_500 * MILLISECOND_NS;
-/// A node notices within this time that its links work again.
-const RECOVERY_NS: u64 = SECOND_NS;
+/// The shortest leases on the catalog, by the manual.
+const LEASE_NS: u64 = SECOND_NS;
+const GATEWAY_LEASE_NS: u64 = SECOND_NS / 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -139,16 +140,18 @@ impl Definitions {
     fn check(&self, node: NodeId, round: Round, answer: &Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let is_edge = stage.geography.as_ref().is_some_and(|geography| geography.location(node).is_edge());
-        // The node's own report is not enough. The simulator must have kept it from a peer.
-        let since_ns = self.change_sent_ns[&round.number].saturating_sub(RECOVERY_NS);
-        let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns)
-            && stage.conditions.cut_off_ns.get(&node) >= Some(&since_ns);
-        stage.counters.add("definition-checked", u64::from(!is_edge && !was_cut_off));
+        let lease_ns = if node.0 > stage.nodes { GATEWAY_LEASE_NS } else { LEASE_NS };
+        let change_ns = self.change_sent_ns[&round.number];
+        let may_lack_catalog = |now_ns| {
+            stage.faults.may_lack_catalog(node, lease_ns, change_ns, Span { now_ns, ..answer.span() })
+        };
+        stage.counters.add("definition-checked", u64::from(!is_edge && !may_lack_catalog(answer.now_ns)));
         let mark = round.mark().to_string();
-        for reply in answer.replies.iter().filter(|reply| !matches!(reply, Value::Error(_))) {
+        let replies = answer.replies.iter().zip(&answer.returned_ns);
+        for (reply, &returned_ns) in replies.filter(|(reply, _)| !matches!(reply, Value::Error(_))) {
             let is_allowed = !format!("{reply:?}").contains(&mark)
                 || Exemption::LaggingEdge.applies(is_edge)
-                || Exemption::WithoutCatalog.applies(was_cut_off);
+                || Exemption::WithoutCatalog.applies(may_lack_catalog(returned_ns));
             require(is_allowed, "definition-is-current", || {
                 format!("after {:?} was acknowledged, {node} replied {reply:?}", round.text(Step::Change))
             })?;

@@ -6,7 +6,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
-//! | `gap-has-cause` | `FEEDLOST` needs the cache; `FEEDGAP` needs that, an interrupted scan, small feeds, or a request that starts one of its feeds again |
+//! | `gap-has-cause` | `FEEDLOST` needs a fault of the cache since the reader began; `FEEDGAP` needs that, small feeds, a fault of a scanned replica, or a request that has since started one of its feeds again |
 //! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
 
 use keypact_checker::internal::Mirror;
@@ -14,7 +14,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{Random, SECOND_NS, Violation};
 
-use crate::clients::{self, Answer, Workload, require, unexpected};
+use crate::clients::{self, Answer, Span, Workload, require, unexpected};
 use crate::cluster::feeds::change::{Change, each, parse, received};
 use crate::cluster::feeds::commands::{BLOCK_MS, Generation};
 use crate::cluster::history::items;
@@ -47,13 +47,6 @@ impl Scan {
     fn is_at_start(&self) -> bool {
         self.cursor == "0"
     }
-
-    /// Whether a node or a replica may have failed, a replica moved or the lease ended since it began.
-    fn may_be_interrupted(&self, stage: &Stage, now_ns: u64) -> bool {
-        stage.conditions.changed_ns.max(stage.last_unreachable_ns) >= self.began_ns
-            || stage.conditions.quarantined_ns >= Some(self.began_ns)
-            || now_ns >= self.began_ns + SCAN_LEASE_NS
-    }
 }
 
 #[derive(Default)]
@@ -61,6 +54,8 @@ struct Reader {
     /// The names of its keyspaces, separated by commas. Empty before it starts.
     keyspaces: String,
     sites: Vec<Site>,
+    /// When it last asked for the first page of its copy.
+    began_ns: u64,
     is_named: bool,
     /// It falls behind what the feeds hold in memory. A name of its own makes the nodes keep the rest on disk.
     slow_name: Option<String>,
@@ -169,13 +164,7 @@ impl Reader {
         commands
     }
 
-    fn failed(
-        &mut self,
-        error: &ErrorReply,
-        sent_ns: u64,
-        now_ns: u64,
-        stage: &Stage,
-    ) -> Result<(), Violation> {
+    fn failed(&mut self, error: &ErrorReply, call: Span, stage: &Stage) -> Result<(), Violation> {
         let any = |fits: fn(&Keyspace) -> bool| self.sites.iter().any(|site| fits(stage.keyspace(*site)));
         // The reader keeps its names through a swap.
         let mut sites = Vec::new();
@@ -184,21 +173,29 @@ impl Reader {
             sites.extend(swapped.map(|at| stage.site(at)));
         }
         sites.extend(&self.sites);
-        if stage.explains(error, &sites, sent_ns) {
+        if stage.explains(error, &sites, call) {
             return Ok(());
         }
-        let is_asynchronous = || Exemption::AsynchronousFeed.applies(any(|each| each.class == Class::Cache));
-        let may_restart = any(|each| each.name == "default" || each.may_have_left)
-            || sites.iter().any(|site| stage.keyspace(*site).may_be_restored);
+        let faults = &stage.faults;
+        let scope = stage.scope(&sites, call.node);
+        let reading = Span { sent_ns: self.began_ns, ..call };
+        let mut is_asynchronous = || {
+            sites.retain(|site| stage.keyspace(*site).class == Class::Cache);
+            let may_have_failed_over =
+                !sites.is_empty() && faults.has_disturbed(&stage.scope(&sites, None), reading);
+            Exemption::AsynchronousFeed.applies(may_have_failed_over)
+        };
         let has_cause = match &*error.code {
             "NOFEED" => {
                 Exemption::MissingFeed.applies(any(|each| each.may_have_left))
-                    || Exemption::WithoutCatalog.applies(stage.conditions.lagging_ns >= Some(sent_ns))
+                    || Exemption::WithoutCatalog.applies(faults.has_disturbed(&scope, call))
             }
             "FEEDGAP" => {
-                let is_interrupted =
-                    self.scan.as_ref().is_some_and(|scan| scan.may_be_interrupted(stage, now_ns));
-                Exemption::RestartedFeed.applies(stage.may_restart_feeds && may_restart)
+                let is_interrupted = self.scan.as_ref().is_some_and(|scan| {
+                    call.now_ns >= scan.began_ns + SCAN_LEASE_NS
+                        || faults.may_have_interrupted(&scope, Span { sent_ns: scan.began_ns, ..call })
+                });
+                Exemption::RestartedFeed.applies(faults.may_have_restarted_feed(&scope, reading))
                     || Exemption::FeedOverflow.applies(stage.has_small_feeds)
                     || Exemption::InterruptedScan.applies(is_interrupted)
                     || is_asynchronous()
@@ -297,6 +294,9 @@ impl Workload for Mirrors {
                 && scan.is_at_start()
             {
                 scan.began_ns = client.now_ns;
+                if reader.copy.is_none() {
+                    reader.began_ns = client.now_ns;
+                }
             }
             reader.commands(client.random)
         } else if stage.has_small_feeds && client.random.chance(600_000) {
@@ -325,7 +325,7 @@ impl Workload for Mirrors {
         let stage = &mut *self.stage.borrow_mut();
         let reply = received(answer.last());
         if let Value::Error(error) = &reply {
-            return reader.failed(error, answer.sent_ns, client.now_ns, stage);
+            return reader.failed(error, answer.span(), stage);
         }
         match reader.scan.take() {
             Some(scan) => reader.scanned(scan, &reply),
@@ -355,26 +355,5 @@ impl Workload for Mirrors {
     fn unfinished(&self) -> Option<String> {
         let reader = self.readers.iter().find(|reader| !reader.is_finished)?;
         Some(format!("the end of the feeds of {}", reader.keyspaces))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_quarantine_during_a_scan_explains_its_gap() {
-        let accepts_gap = |quarantine_events: &[(u64, u64)]| {
-            let mut stage = Stage::default();
-            for &(at_ns, events) in quarantine_events {
-                stage.conditions.observe_quarantines(NodeId(1), events, at_ns);
-            }
-            let scan = Scan { cursor: "0".to_owned(), mirror: Mirror::default(), began_ns: 20 };
-            let mut reader = Reader { scan: Some(scan), ..Reader::default() };
-            reader.failed(&ErrorReply::fixed("FEEDGAP", "the scan has ended"), 20, 40, &stage).is_ok()
-        };
-        assert!(accepts_gap(&[(10, 0), (30, 1)]));
-        assert!(!accepts_gap(&[(10, 0), (30, 0)]));
-        assert!(!accepts_gap(&[(10, 1), (30, 1)]));
     }
 }

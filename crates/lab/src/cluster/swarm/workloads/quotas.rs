@@ -74,7 +74,7 @@ impl Workload for Quotas {
             // Only an earlier version may refuse the rule itself.
             (Step::Create, Some(reply @ Value::Error(error))) => {
                 let stage = self.stage.borrow();
-                let is_explained = stage.explains(error, &[], answer.sent_ns)
+                let is_explained = stage.explains(error, &[], answer.span())
                     || Exemption::OldCommands.applies(stage.conditions.was_below(4, answer.sent_ns));
                 if !is_explained {
                     return Err(clients::unexpected(reply));

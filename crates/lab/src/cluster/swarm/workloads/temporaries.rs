@@ -177,10 +177,7 @@ mod tests {
         let answer = Answer {
             replies: [Value::Null].into_iter().chain(existing.map(Value::Integer)).collect(),
             returned_ns: vec![0; 4],
-            first_place: 0,
-            sent_ns: 0,
-            now_ns: 0,
-            is_broken: false,
+            ..Answer::default()
         };
         check_expiry(&mut stage, index, &answer).is_ok()
     }

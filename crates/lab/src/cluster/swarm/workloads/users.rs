@@ -99,7 +99,7 @@ impl Workload for Users {
         let reply = received(answer.last());
         if let (Step::Allowed | Step::Audit, Value::Error(error)) = (step, &reply) {
             let sites: Vec<_> = (0..stage.keyspaces.len()).map(|at| stage.site(at)).collect();
-            require(stage.explains(error, &sites, answer.sent_ns), "expected-reply", || {
+            require(stage.explains(error, &sites, answer.span()), "expected-reply", || {
                 format!("{step:?} got {error}")
             })?;
         }

@@ -173,7 +173,7 @@ impl Workload for Owners {
         for block in &blocks {
             let replies = rest.split_off(..block.reply_count()).expect("each command has a reply");
             let has_failed = |reply: &Value| match reply {
-                Value::Error(error) => stage.explains(error, &[], answer.sent_ns),
+                Value::Error(error) => stage.explains(error, &[], answer.span()),
                 _ => false,
             };
             if replies.iter().any(has_failed) {

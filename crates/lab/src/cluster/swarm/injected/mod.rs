@@ -1,0 +1,16 @@
+//! The record of what a seed has done to its cluster, from which the checks take their excuses.
+//!
+//! A node with a bug may also be wrong about its own condition, so nothing here comes from a node's opinion. The [`watch`] measures at the
+//! boundary of each process what the simulator and the lab have done to it, and recognizes the [`requests`] of the test itself. Only the
+//! [`placement`] of partitions is read from the committed catalog. The checks ask the questions in [`excuses`].
+
+mod excuses;
+mod placement;
+mod record;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+pub(super) use self::record::{FaultRecord, Scope};
+pub(super) use self::watch::FaultWatch;

@@ -1,0 +1,86 @@
+use keypact_protocol::NodeId;
+use keypact_simulator::MILLISECOND_NS as MS;
+
+use super::record::{Fault, FaultRecord, Scope};
+use super::requests;
+use crate::clients::{Span, parse_command};
+
+const NODES: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
+const VICTIM: NodeId = NodeId(1);
+
+/// Three voters and a fourth node that run for 30 s. The victim takes no step between these two times.
+fn record(pause_ms: (u64, u64)) -> FaultRecord {
+    let mut record = FaultRecord::default();
+    record.placement.voters.extend(&NODES[..3]);
+    for node in NODES {
+        record.started(node, 0);
+        let runs = |at_ms: &u64| node != VICTIM || *at_ms <= pause_ms.0 || *at_ms >= pause_ms.1;
+        for at_ms in (0..=30_000).step_by(100).filter(runs) {
+            record.stepped(node, &[], at_ms * MS);
+        }
+    }
+    record
+}
+
+fn call(at_ms: u64) -> Span {
+    Span { node: Some(VICTIM), sent_ns: at_ms * MS, now_ns: (at_ms + 1) * MS }
+}
+
+fn scope(record: &FaultRecord, keyspace: &str) -> Scope {
+    record.scope([keyspace.to_owned()].into(), Some(VICTIM))
+}
+
+#[test]
+fn a_fault_excuses_only_its_scope_and_only_until_it_has_settled() {
+    let mut record = record((0, 0));
+    record.add(Fault::Link(NODES[3], NODES[1]), 5_000 * MS, 6_000 * MS);
+    record.add(Fault::Hindered(NODES[1]), 10_000 * MS, 11_000 * MS);
+    requests::note(&parse_command("KEYSPACE MERGE s1"), &mut record, 20_000 * MS);
+    let is_excused = |(keyspace, at_ms)| record.has_disturbed(&scope(&record, keyspace), call(at_ms));
+    let calls = [("s1", 6_000), ("s1", 17_000), ("s1", 19_000), ("s1", 22_000), ("s2", 22_000)];
+    assert_eq!(calls.map(is_excused), [false, true, false, true, false]);
+}
+
+#[test]
+fn only_a_late_or_missing_frame_is_a_fault_of_its_link() {
+    for (arrival_ms, is_fault) in [(Some(10), false), (Some(50), true), (None, true)] {
+        let mut record = FaultRecord::default();
+        record.sent(NODES[1], VICTIM, 7, 0);
+        if let Some(at_ms) = arrival_ms {
+            record.stepped(VICTIM, &[(NODES[1], 7)], at_ms * MS);
+        }
+        assert_eq!(record.has_any(0, 100 * MS, |fault| *fault == Fault::Link(NODES[1], VICTIM)), is_fault);
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_falls_back_only_after_its_lease() {
+    let mut record = record((0, 0));
+    record.add(Fault::Link(VICTIM, NODES[1]), 10_000 * MS, 12_000 * MS);
+    let is_excused = |at_ms| record.may_lack_catalog(VICTIM, 1_000 * MS, (at_ms - 1) * MS, call(at_ms));
+    assert_eq!([10_400, 11_000, 13_500].map(is_excused), [false, true, false]);
+}
+
+#[test]
+fn a_stalled_node_falls_back_only_after_a_second_unless_it_was_cut_off_before() {
+    for (cut_ms, expected) in [(10_050, [false, true]), (8_000, [true, true])] {
+        let mut record = record((10_000, 13_000));
+        record.add(Fault::Link(VICTIM, NODES[1]), cut_ms * MS, 15_000 * MS);
+        let is_excused = |at_ms| record.may_lack_catalog(VICTIM, 1_000 * MS, 11_000 * MS, call(at_ms));
+        assert_eq!([13_100, 14_100].map(is_excused), expected);
+    }
+}
+
+#[test]
+fn a_request_restarts_only_its_own_feeds_and_only_for_earlier_readers() {
+    let mut record = record((0, 0));
+    requests::note(&parse_command("KEYSPACE DROP s1 KEEP"), &mut record, 10_000 * MS);
+    let is_excused = |(keyspace, began_ms)| {
+        record.may_have_restarted_feed(
+            &scope(&record, keyspace),
+            Span { now_ns: 25_000 * MS, ..call(began_ms) },
+        )
+    };
+    let readers = [("s1", 9_000), ("default", 9_000), ("s2", 9_000), ("s1", 20_000)];
+    assert_eq!(readers.map(is_excused), [true, true, false, false]);
+}
