@@ -8,7 +8,7 @@
 //! | `definition-is-current` | a script that was flushed meanwhile is gone |
 //! | `deleted-user-cannot-write` | a user that was deleted meanwhile writes nothing |
 //!
-//! Only this theme lets `read-index` confirm the catalog, so it also runs an ordinary workload.
+//! Only this theme lets `read-index` confirm the catalog, so it also runs an ordinary workload. [`AimedDefinitions`] follow the pauses.
 
 use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, Outage, Random, SECOND_NS, Swarm};
@@ -20,6 +20,7 @@ use super::lasting::script::{Check, Role, Script, Step};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::operations::StandingFault;
 use crate::cluster::swarm::stage::{Shared, Stage};
+use crate::cluster::swarm::workloads::AimedDefinitions;
 use crate::cluster::swarm::{SwarmClients, SwarmSetup, add};
 
 const NODES: u64 = 3;
@@ -131,6 +132,7 @@ impl Theme for PausedMachines {
         steps.extend(pause(victims.len(), Outage::FrozenWithWallClock, victim, &CONFIRMED, random));
         steps.push(Step::ReleaseOthers);
         add(clients, Some(Script::new(Shared::clone(stage), steps)));
+        add(clients, Some(AimedDefinitions::new(Shared::clone(stage))));
     }
 
     fn configure(&self, setup: &mut SwarmSetup, _: &mut Random) {
@@ -138,6 +140,6 @@ impl Theme for PausedMachines {
     }
 
     fn counters(&self) -> Vec<&'static str> {
-        vec!["paused-machine-checked"]
+        vec!["paused-machine-checked", "aimed-definition-changed"]
     }
 }

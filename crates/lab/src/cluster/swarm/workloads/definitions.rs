@@ -7,6 +7,8 @@
 //!
 //! The manual has two exceptions. An edge may lag, and a node that cannot reach the catalog keeps its definitions once its lease has ended.
 
+pub(in crate::cluster::swarm) mod aimed;
+
 use std::collections::BTreeMap;
 
 use keypact_data::{Command, script};

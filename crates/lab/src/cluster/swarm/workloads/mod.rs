@@ -27,6 +27,7 @@ pub(super) use self::bank::Bank;
 pub(super) use self::cursors::Cursors;
 pub(super) use self::deadlines::Deadlines;
 pub(super) use self::definitions::Definitions;
+pub(super) use self::definitions::aimed::AimedDefinitions;
 pub(super) use self::documents::Documents;
 pub(super) use self::evictions::Evictions;
 pub(super) use self::filters::Filters;
