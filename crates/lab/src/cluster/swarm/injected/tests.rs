@@ -33,12 +33,16 @@ fn scope(record: &FaultRecord, keyspace: &str) -> Scope {
 #[test]
 fn a_fault_excuses_only_its_scope_and_only_until_it_has_settled() {
     let mut record = record((0, 0));
+    let is_excused =
+        |record: &FaultRecord, keyspace, at_ms| record.has_disturbed(&scope(record, keyspace), call(at_ms));
     record.add(Fault::Link(NODES[3], NODES[1]), 5_000 * MS, 6_000 * MS);
+    assert!(!is_excused(&record, "s1", 6_000));
     record.add(Fault::Hindered(NODES[1]), 10_000 * MS, 11_000 * MS);
+    assert!(is_excused(&record, "s1", 17_000));
+    assert!(!is_excused(&record, "s1", 19_000));
     requests::note(&parse_command("KEYSPACE MERGE s1"), &mut record, 20_000 * MS);
-    let is_excused = |(keyspace, at_ms)| record.has_disturbed(&scope(&record, keyspace), call(at_ms));
-    let calls = [("s1", 6_000), ("s1", 17_000), ("s1", 19_000), ("s1", 22_000), ("s2", 22_000)];
-    assert_eq!(calls.map(is_excused), [false, true, false, true, false]);
+    assert!(is_excused(&record, "s1", 22_000));
+    assert!(!is_excused(&record, "s2", 22_000));
 }
 
 #[test]
