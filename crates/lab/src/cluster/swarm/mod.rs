@@ -109,6 +109,7 @@ const CHECKED: &[&str] = &[
 static SOMETIMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
     features::counter_names()
         .chain(CHECKED.iter().copied())
+        .chain(Definitions::COUNTERS)
         .chain(followers::COUNTERS)
         .chain(front::COUNTERS)
         .chain(themes::counter_names())

@@ -62,9 +62,9 @@ pub(in crate::cluster::swarm) enum Step {
 }
 
 impl Round {
-    /// It occurs only in the old definition. As a rate, it is too high to delay any client.
+    /// It occurs only in the old definition. As a rate, it is valid, but too high to delay any client.
     fn mark(self) -> u64 {
-        987_654_000 + self.number
+        98_765_000 + self.number
     }
 
     /// Commands are separated by `;`, and a `~` stands for a space within an argument.
@@ -131,6 +131,17 @@ pub(in crate::cluster::swarm) struct Definitions {
 }
 
 impl Definitions {
+    /// The acknowledged changes of each [`Kind`], in its order. A round that fails is skipped, so these show that each kind can succeed.
+    pub(in crate::cluster::swarm) const COUNTERS: [&str; KINDS.len()] = [
+        "function-changed",
+        "alias-changed",
+        "index-changed",
+        "script-changed",
+        "user-changed",
+        "topic-changed",
+        "keyspace-changed",
+    ];
+
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Definitions {
         let mut nodes = stage.borrow().nodes;
         if stage.borrow().has(Feature::Gateways) {
@@ -201,6 +212,7 @@ impl Workload for Definitions {
             _ if answer.error().is_some() => {}
             Step::Define => self.defined = Some(round),
             Step::Change => {
+                self.stage.borrow_mut().counters.add(Self::COUNTERS[round.kind as usize], 1);
                 self.changed = Some(round);
                 self.change_sent_ns.insert(round.number, answer.sent_ns);
                 for index in 1..self.clients() {
