@@ -128,6 +128,8 @@ pub(super) struct RelocationWatch {
     fenced: BTreeSet<NodeId>,
     /// The nodes at which background work has waited for its allowance.
     paused: BTreeSet<NodeId>,
+    /// The relocations after whose switch an edge has found that it must hand its writes over.
+    handovers: BTreeSet<u64>,
     pub(super) counters: Counters,
 }
 
@@ -136,6 +138,14 @@ impl RelocationWatch {
         if node.figures().background.pauses > 0 && !self.paused.contains(&id) {
             self.paused.insert(id);
             self.counters.add("background-work-paused", 1);
+        }
+        for relocation in node.catalog().topology().relocations().with_history() {
+            if relocation.is_switched()
+                && relocation.edges.contains(&id)
+                && self.handovers.insert(relocation.id)
+            {
+                self.counters.add("handover-begun", 1);
+            }
         }
         self.fenced.remove(&id);
         for state in node.catalog().topology().relocation_states() {

@@ -21,6 +21,7 @@ mod queries;
 mod resources;
 mod rounds;
 mod sessions;
+mod transfers;
 
 use keypact_simulator::{Random, Swarm};
 
@@ -65,7 +66,7 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 15] = [
+const LATER_THEMES: [(&dyn Theme, u32, u64); 17] = [
     (&builds::SlowBuilds, 40_000, 3_168),
     (&hosts::SharedHosts, 25_000, 3),
     (&cores::Cores, 20_000, 21),
@@ -81,6 +82,8 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 15] = [
     (&model::LargeCollections, 40_000, 323),
     (&aimed::DeposedLeaders, 25_000, 276),
     (&aimed::StoppedReplicas, 25_000, 280),
+    (&transfers::LargeValues, 20_000, 448),
+    (&transfers::Handovers, 20_000, 406),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
