@@ -137,6 +137,25 @@ fn deletions_survive_although_one_side_has_no_key_of_a_writer_left() {
     }
 }
 
+/// Until it had created its replica of the new partition, the edge sent the commands to other nodes, which lacked its writes.
+#[test]
+fn a_returning_edge_holds_its_commands_from_the_moment_that_it_learns_of_the_switch() {
+    let mut cluster = cluster();
+    cut_off(&mut cluster);
+    repartition(&mut cluster, 3);
+    run(&mut cluster, EDGE, &["SET g:a offline"]);
+    let target = catalog(&cluster).resolve(0, b"g:a").unwrap();
+    // A replica is created only once the manifest lists it.
+    cluster.worlds.get_mut(&EDGE).unwrap().checkpoints_hang = true;
+    cluster.loses = Box::new(|_, _, _| false);
+    step_until(&mut cluster, |cluster| cluster.nodes[&EDGE].catalog().resolve(0, b"g:a") == Some(target));
+    let asked = cluster.ask(EDGE, 1, "GET g:a");
+    cluster.advance(200);
+    assert!(cluster.nodes[&EDGE].plane.groups.get(target).is_none());
+    cluster.worlds.get_mut(&EDGE).unwrap().checkpoints_hang = false;
+    assert_eq!(cluster.until_told(&[asked]), ["offline"]);
+}
+
 #[test]
 fn an_edge_that_crashes_during_its_handover_finishes_it_offline() {
     let mut cluster = cluster();

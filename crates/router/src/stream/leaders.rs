@@ -86,6 +86,9 @@ impl Leaders {
             return view.leader.map(|leader| (leader, view.term));
         }
         let descriptor = shared.catalog.group(group)?;
+        if descriptor.keeps_own_state() && awaits_own_replica(descriptor, groups, shared) {
+            return None;
+        }
         let guess =
             self.guesses.get(&group).filter(|(_, named)| *named == descriptor.leader).map(|(node, _)| *node);
         let members = descriptor.replicas.iter().map(|placement| placement.node);
@@ -210,4 +213,13 @@ impl Leaders {
         self.distances =
             members.iter().map(|member| (member.node_id(), distance(member.node_id()))).collect();
     }
+}
+
+/// Whether this node is a returning edge that has yet to create its replica of the group. Only that replica will have the writes of this
+/// node's clients, so no other may serve them.
+fn awaits_own_replica(group: &GroupDescriptor, groups: &Groups, shared: &Shared) -> bool {
+    let own_id = shared.options.config.id;
+    group.placement(own_id).is_some()
+        && groups.get(group.id).is_none()
+        && shared.catalog.topology().relocations().edges_owing_to(group.id).contains(&own_id)
 }
