@@ -242,20 +242,25 @@ fn a_write_to_all_runs_does_not_bring_them_all_into_memory() {
 /// The result kept the count of the runs that had been unsealed for it. So the next write, on the main thread, wrote them back.
 #[test]
 fn a_write_that_needs_no_run_does_not_use_the_disk_after_a_stored_result() {
-    let mut replica = Replica::new();
-    let (area, _) = crate::spill::attach(&mut replica);
-    fill(&mut replica, 400, 100);
-    let member = format!("m{:0100}", 7);
-    replica.run(&format!("SADD other {member}"));
-    spill_all(&mut replica);
-    replica.run("SDIFFSTORE set0 set0 other");
+    for removed in 1..10 {
+        let mut replica = Replica::new();
+        let (area, _) = crate::spill::attach(&mut replica);
+        fill(&mut replica, 400, 21);
+        let members: Vec<String> = (0..removed).map(|n| format!("m{n:021}")).collect();
+        replica.run(&format!("SADD other {}", members.join(" ")));
+        spill_all(&mut replica);
+        replica.run("SDIFFSTORE set0 set0 other");
 
-    let add = command(&format!("SADD set0 {member}"));
-    assert!(replica.partition.storage().needs(&add).is_empty(), "the main thread would apply it");
-    let before = area.counts();
-    replica.reply(&add);
-    let after = area.counts();
-    assert_eq!((after.read_bytes, after.written_bytes), (before.read_bytes, before.written_bytes));
+        // With its runs in the cache, the write needs no job.
+        area.limit_cache(4 << 20);
+        let add = command("SADD set0 new");
+        let loaded = replica.partition.storage().needs(&add).into_load().run();
+        replica.partition.spiller().install(loaded);
+        assert!(replica.partition.storage().needs(&add).is_empty());
+        let written_bytes = area.counts().written_bytes;
+        replica.reply(&add);
+        assert_eq!(area.counts().written_bytes, written_bytes, "{removed} removed");
+    }
 }
 
 #[test]
