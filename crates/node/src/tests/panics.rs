@@ -268,6 +268,35 @@ fn one_refusal_covers_the_resends_of_a_command() {
     }
 }
 
+/// It skipped the wait for the partition, and so entered the log without a look at the locks. A transaction that was prepared behind
+/// the stop then committed over it.
+#[test]
+fn a_stopped_leader_logs_no_resend_of_its_own_client() {
+    let mut bench = Bench::new(RAFT, |_| ());
+    let leader = bench.leader();
+    let successor = bench.follower();
+    bench.cluster.ask(leader, 2, "PANIC.WRITE app:s m");
+    let asked = bench.cluster.ask(successor, 2, "INCR app:n");
+    let entry = bench.until_stopped();
+    let group = bench.group;
+    let last_index =
+        |cluster: &Cluster| cluster.nodes[&successor].plane.groups.get(group).unwrap().core.view().last;
+    let last_before = last_index(&bench.cluster);
+
+    // The third node cannot win the election, because its requests for votes are lost.
+    bench.cluster.crash(leader, true);
+    bench.cluster.loses =
+        Box::new(move |from, _, frame| from != successor && format!("{frame:?}").contains("PreVote {"));
+    bench.cluster.until(|cluster| cluster.nodes[&successor].plane.groups.get(group).unwrap().core.leads());
+    bench.cluster.loses = Box::new(|_, _, _| false);
+    bench.cluster.start(leader);
+    bench.cluster.advance(2_000);
+    assert_eq!(last_index(&bench.cluster), last_before + 1, "the new term has only its empty entry");
+
+    assert_eq!(bench.refuse(&entry), Value::ok());
+    assert_eq!(bench.cluster.until_told(&[asked]), [":1"]);
+}
+
 #[test]
 fn a_refusal_reports_that_the_next_entry_has_stopped_the_partition_again() {
     for policy in POLICIES {
