@@ -29,19 +29,21 @@ use crate::ratchet;
 use crate::repository::Repository;
 
 /// The crates that decide what a server stores, copies and answers. The libraries below them have scenarios of their own.
+///
+/// Probes are numbered in this order. The lower crates come first, so that a new branch renumbers only crates that are rebuilt anyway.
 const CRATES: [&str; 12] = [
-    "catalog",
-    "controller",
     "data",
-    "features",
-    "front",
-    "node",
+    "search",
+    "support",
+    "catalog",
+    "shared",
     "replica",
     "router",
-    "search",
-    "shared",
+    "controller",
+    "features",
+    "node",
     "storage",
-    "support",
+    "front",
 ];
 /// The number of mutants in a sample.
 const SAMPLE: usize = 60;
