@@ -313,7 +313,7 @@ impl Attempt {
             self.reply.is_some() && self.unchecked_token.is_empty(),
             "a commit starts with its reply known and its token new"
         );
-        let Some((coordinator, node)) = coordinators::group_for(cx.catalog(), self.parts.keys().copied())
+        let Some((coordinator, node)) = coordinators::group_for(cx.catalog(), self.groups())
             .and_then(|group| Some((group, live_leader(cx, group)?)))
         else {
             return Some(Ending::NoCoordinator);
@@ -524,6 +524,11 @@ impl Attempt {
     pub(super) fn meets_fence(&self, cx: &Services<'_>) -> bool {
         let relocations = cx.catalog().topology().relocations();
         !relocations.is_empty() && self.parts.keys().any(|group| relocations.is_fenced(*group))
+    }
+
+    /// The groups that take part.
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.parts.keys().copied()
     }
 
     /// Whether the coordinator was asked to commit.

@@ -35,6 +35,8 @@ const FENCE_PATIENCE_NS: u64 = 10_000 * MS;
 
 /// Creating or electing the coordinator logs up to twice as many records in turn as the transaction itself.
 const COORDINATOR_PATIENCE_FACTOR: u64 = 3;
+/// Usually only the evaluation shows that a transaction needs a coordinator. One that takes this long to get there does not wait for that.
+const SLOW_LOCKING_NS: u64 = 1_000 * MS;
 
 /// How an attempt ends.
 pub(super) enum Ending {
@@ -203,12 +205,11 @@ impl Driver {
 
     /// Whether it covers a database in which a new keyspace may be in use already, although the local catalog has no route to it.
     fn may_miss_keyspace(&self, cx: &Services<'_>) -> bool {
-        let is_write = || self.request.commands.iter().any(|(_, command)| command.spec().is_write());
         // An edge may stay offline, so its reads do not wait.
         cx.catalog().routes().is_creating_keyspace()
             && cx.leases().catalog_confirmed_ns() < Some(self.arrived_ns)
             && covers_keyspace(&self.request)
-            && (!cx.options().location.is_edge() || is_write())
+            && (!cx.options().location.is_edge() || self.is_write())
     }
 
     /// The error is a group that must have a leader first.
@@ -343,6 +344,19 @@ impl Driver {
         self.arrived_ns + patience_ms * MS
     }
 
+    /// Whether a write has long been waiting for its locks, and has no coordinator. On slow disks, the wait and the creation can each take
+    /// a third of the deadline, and the locks must then be taken again.
+    fn may_need_new_coordinator(&self, cx: &Services<'_>) -> bool {
+        let DriverPhase::Locked(attempt) = &self.state else { return false };
+        cx.now_ns() >= self.arrived_ns + SLOW_LOCKING_NS
+            && coordinators::group_for(cx.catalog(), attempt.groups()).is_none()
+            && self.is_write()
+    }
+
+    fn is_write(&self) -> bool {
+        self.request.commands.iter().any(|(_, command)| command.spec().is_write())
+    }
+
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         self.progress_ns = self.progress_ns.max(match &self.state {
             DriverPhase::Locked(attempt) => attempt.progress_ns(cx, |times| times.leader_ns),
@@ -358,6 +372,9 @@ impl Driver {
         self.progress_ns = self.progress_ns.max(self.synced_ns(cx).min(cx.now_ns()));
         if self.progress_ns > self.arrived_ns {
             cx.client(self.caller.session).note_progress(self.progress_ns);
+        }
+        if self.may_need_new_coordinator(cx) {
+            common.create_coordinator(cx);
         }
         let is_late = self.is_late(cx);
         let ending = match &mut self.state {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use keypact_catalog::System;
 use keypact_protocol::GroupId;
+use keypact_shared::env::notices::Module;
 use keypact_shared::wire::Frame;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
@@ -182,6 +184,24 @@ fn a_cluster_restarts_on_slow_disks() {
 fn the_first_transaction_has_time_to_create_its_coordinator() {
     for replication in subset(&LED[..3], &[0]) {
         assert_eq!(SlowCluster::new(replication, 1_000).call(1, "MSET k:a 1 b 1"), "+OK", "{replication}");
+    }
+}
+
+/// The creation began only after the wait, and the transaction then had too little time to take its locks again and commit.
+#[test]
+fn the_coordinator_is_created_while_the_first_write_waits_for_its_locks() {
+    for (text, is_created) in [("MSET k:a 1 b 2", true), ("MGET k:a b", false)] {
+        let mut slow = SlowCluster::new("raft", 0);
+        let other = slow.leadership().1 % 3 + 1;
+        let cluster = &mut slow.cluster;
+        let has_coordinator = |cluster: &Cluster| {
+            !cluster.nodes[&other].catalog().topology().system_groups(System::Transactions).is_empty()
+        };
+        cluster.loses =
+            Box::new(|_, _, frame| matches!(frame.0, Frame::Module { module: Module::Transactions, .. }));
+        let asked = cluster.ask(other, 1, text);
+        cluster.advance(1_800);
+        assert_eq!((cluster.answer(asked), has_coordinator(cluster)), (None, is_created), "{text}");
     }
 }
 
