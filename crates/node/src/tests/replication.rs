@@ -113,29 +113,74 @@ fn writes_that_wake_a_leader_during_its_transfer_reach_the_successor() {
     }
 }
 
+/// Keyspace `a` has quiesced, and its leader's requests for a lease are lost. Returns the leader too.
+fn with_late_lease(replication: &str) -> (Cluster, u64) {
+    let mut cluster = Cluster::current(9, |options| options.quiesce_all_above_groups = 0);
+    cluster.advance(3_000);
+    let create = format!("KEYSPACE CREATE a REPLICATION {replication} REPLICAS 3");
+    assert_eq!(cluster.call(1, 1, &create), Value::ok());
+    assert_eq!(cluster.call(1, 1, "MSET a:n 1 b 0"), Value::ok());
+    let leader = info(&mut cluster, "leader")[0];
+    assert_ne!(leader, catalog_leader(&cluster));
+    cluster.advance(6_000);
+    cluster.loses = Box::new(move |from, _, frame| from == leader && is_controller_frame(&frame.0));
+    (cluster, leader)
+}
+
+/// Grants the lease after the replica's wait for it has ended, but before the router's wait for a leader has.
+fn grant_late_lease(cluster: &mut Cluster) {
+    cluster.advance(2_300);
+    cluster.loses = Box::new(|_, _, _| false);
+}
+
 /// The leader keeps its role here, so the script must not run while the writes before it are routed again.
 #[test]
 fn writes_that_wake_a_leader_keep_their_order_if_its_lease_comes_late() {
     for (replication, is_forwarded) in LEASED.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut cluster = Cluster::current(9, |options| options.quiesce_all_above_groups = 0);
-        cluster.advance(3_000);
-        let create = format!("KEYSPACE CREATE a REPLICATION {replication} REPLICAS 3");
-        assert_eq!(cluster.call(1, 1, &create), Value::ok());
-        assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
-        let leader = info(&mut cluster, "leader")[0];
-        assert_ne!(leader, catalog_leader(&cluster));
-        cluster.advance(6_000);
-
-        cluster.loses = Box::new(move |from, _, frame| from == leader && is_controller_frame(&frame.0));
+        let (mut cluster, leader) = with_late_lease(replication);
         let client = if is_forwarded { 1 } else { leader };
         let asked = PIPELINE.map(|text| cluster.ask(client, 2, text));
-        // This outlasts the replica's wait for a lease, but not the router's wait for a leader.
-        cluster.advance(2_300);
+        grant_late_lease(&mut cluster);
         assert_eq!(cluster.told(asked[0]), "nothing", "{replication}, at node {client}");
-        cluster.loses = Box::new(|_, _, _| false);
-
         assert_eq!(cluster.until_told(&asked), PIPELINE_REPLIES, "{replication}, at node {client}");
     }
+}
+
+/// The transaction's reservation waited for the index of the refused write, and the write then waited for the reservation.
+#[test]
+fn a_transaction_does_not_wait_for_a_write_that_a_waking_leader_has_given_back() {
+    let (mut cluster, leader) = with_late_lease(LEASED[0]);
+    let write = cluster.ask(leader, 2, "SET a:n 2");
+    cluster.advance(1_000);
+    let transaction = cluster.ask(leader, 3, "MSET a:n 3 b 3");
+    cluster.advance(1_300);
+    cluster.loses = Box::new(|_, _, _| false);
+    assert_eq!(cluster.until_told(&[write, transaction]), ["+OK", "+OK"]);
+}
+
+/// The setting counted as proposed for the rest of the term, so the feed never began.
+#[test]
+fn a_waking_leader_proposes_a_feed_again_if_its_lease_comes_late() {
+    let (mut cluster, leader) = with_late_lease(LEASED[0]);
+    let group = cluster.group_of("a:n");
+    let lacks_feed = |cluster: &Cluster| {
+        let replica = cluster.nodes[&leader].plane.groups.get(group).expect("it leads");
+        replica.change_feed.lacks_setting(&replica.core)
+    };
+    // The change wakes the controller too, which would replace a silent leader. So all other nodes pause instead.
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.ask(catalog_leader(&cluster), 2, "KEYSPACE ALTER a FEED 1mb");
+    while !lacks_feed(&cluster) {
+        assert!(cluster.settle_step());
+    }
+    cluster.paused.extend((1..=9).filter(|node| *node != leader));
+    cluster.advance(2_300);
+    cluster.paused.clear();
+    assert!(lacks_feed(&cluster));
+    assert_eq!(cluster.call(leader, 3, "INCR a:n"), Value::Integer(2));
+    cluster.advance(500);
+    assert_eq!(info(&mut cluster, "leader"), [leader]);
+    assert!(!lacks_feed(&cluster));
 }
 
 fn is_controller_frame(frame: &Frame) -> bool {

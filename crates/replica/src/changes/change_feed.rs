@@ -67,6 +67,11 @@ impl ChangeFeed {
         self.proposed = Some((term, self.wanted.version));
     }
 
+    /// That entry may not have reached the log after all, so the setting is owed again.
+    pub(crate) fn forget_proposal(&mut self) {
+        self.proposed = None;
+    }
+
     /// Asks for one [`Notice::FeedGrown`] when the feed no longer ends where it does now.
     pub fn watch(&mut self, core: &Core) {
         let end = core.partition().and_then(|partition| partition.feed().log()).map(Log::end_position);

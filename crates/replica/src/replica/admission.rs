@@ -247,8 +247,8 @@ impl Replica {
         {
             return Turn::Later;
         }
-        // The partition of a stopped replica may never return, so `execute` refuses the command instead. It refuses no resent write,
-        // and one of this node's own gets the trailer that says so only after its turn.
+        // The partition of a stopped replica may never return, so `execute` refuses the command instead. It takes a write whose trailer
+        // marks it as resent, and one of this node's own gets that trailer only after its turn.
         if !self.quarantine.turns_away(head.command) || (head.is_write && head.is_resent) {
             self.locks.follow_leadership(&self.core);
             if self.turn_at(Stage::Access, head, env) == Turn::Later {

@@ -355,6 +355,9 @@ impl Replica {
             return;
         }
         if !self.core.output.unproposed.is_empty() {
+            // These entries may be among them. Both can be logged twice, as they are after a change of leader.
+            self.change_feed.forget_proposal();
+            self.core.clock.provisional_term = None;
             self.executor.give_back_unproposed(&mut self.core, env);
         }
         let mut replies = mem::take(&mut self.core.output.replies);

@@ -320,9 +320,10 @@ impl LockQueue {
         for (_, drain) in self.draining.iter_mut().rev().take_while(|(_, drain)| !drain.has_index()) {
             *drain = drain.advance(held, last_command);
         }
-        while let Some((owner, _)) =
-            self.draining.pop_front_if(|(_, drain)| matches!(*drain, Drain::Index(index) if index <= applied))
-        {
+        // A proposal that waited for a lease had an index too, but may have been refused. Then the log ends before that index.
+        let is_drained =
+            |drain: Drain| matches!(drain, Drain::Index(index) if index.min(core.view.last) <= applied);
+        while let Some((owner, _)) = self.draining.pop_front_if(|(_, drain)| is_drained(*drain)) {
             self.granted.push(owner);
             has_news = true;
         }
