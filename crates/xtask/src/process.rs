@@ -155,7 +155,7 @@ impl Task {
     }
 
     /// Discards the program's standard error.
-    pub(crate) fn without_errors(mut self) -> Task {
+    pub(crate) fn discard_stderr(mut self) -> Task {
         self.command.stderr(Stdio::null());
         self
     }

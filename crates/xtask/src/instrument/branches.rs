@@ -84,7 +84,7 @@ fn reach(trials: &Trials) -> Result<BTreeSet<usize>, Failure> {
         let outcome = trial.run(&[])?;
         let (reached, failures) = &mut *results.lock().expect("adding a result does not panic");
         reached.extend(outcome.reached);
-        failures.extend((!outcome.has_passed).then(|| format!("{} failed", trial.name)));
+        failures.extend(outcome.failure);
         Ok(())
     })?;
     let (reached, failures) = results.into_inner().expect("adding a result does not panic");

@@ -30,7 +30,7 @@ use crate::repository::Repository;
 
 /// The crates that decide what a server stores, copies and answers. The libraries below them have scenarios of their own.
 ///
-/// Probes are numbered in this order. The lower crates come first, so that a new branch renumbers only crates that are rebuilt anyway.
+/// Branches are numbered in this order. The lower crates come first, so that a new branch renumbers only crates that are rebuilt anyway.
 const CRATES: [&str; 12] = [
     "data",
     "search",
@@ -49,7 +49,7 @@ const CRATES: [&str; 12] = [
 const SAMPLE: usize = 60;
 /// Many mutants do not compile. Replacing one would rebuild its crate and all above it, so the build begins with spare ones.
 const DRAWN: usize = 110;
-/// The sample that a build has unless another is asked for.
+/// The sample that a build has unless another is asked for. The draw depends on the mutants' places, so it changes with the code.
 const DEFAULT_SAMPLE: u64 = 1;
 
 /// A site in the workspace. Its number is its index in [`Sources::probes`].

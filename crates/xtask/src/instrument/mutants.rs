@@ -56,7 +56,9 @@ pub(crate) fn run(repository: &Repository, options: &Options) -> Result<(), Fail
     let report_file = build.folder.join("mutants.txt");
     let mut report = String::new();
     for trials in [Some(swarm), rust_tests, end_to_end_tests].iter().flatten() {
-        hunt(&build, trials, &mut fates)?;
+        for failure in hunt(&build, trials, &mut fates)? {
+            totals += &format!("left out, because without a mutant {failure}\n");
+        }
         let catches = fates.values().filter_map(|fate| fate.catch.as_ref());
         totals +=
             &format!("caught by {}: {}\n", trials.name, catches.filter(|it| it.0 == trials.name).count());
@@ -68,29 +70,35 @@ pub(crate) fn run(repository: &Repository, options: &Options) -> Result<(), Fail
     Ok(())
 }
 
-fn hunt(build: &Instrumented, trials: &Trials, fates: &mut BTreeMap<usize, Fate>) -> Result<(), Failure> {
+/// Runs the trials with the uncaught mutants. Returns the failures of those that show nothing, because they fail without a mutant too.
+fn hunt(
+    build: &Instrumented,
+    trials: &Trials,
+    fates: &mut BTreeMap<usize, Fate>,
+) -> Result<Vec<String>, Failure> {
     let fates = Mutex::new(fates);
     let lock = || fates.lock().expect("noting a fate does not panic");
+    let useless = Mutex::new(Vec::new());
     trials.for_each(|trial| {
         let uncaught: Vec<usize> =
             lock().iter().filter(|(_, fate)| fate.catch.is_none()).map(|(number, _)| *number).collect();
         let outcome = trial.run(&uncaught)?;
+        if outcome.failure.is_some()
+            && let Some(failure) = trial.run(&[])?.failure
+        {
+            useless.lock().expect("noting a failure does not panic").push(failure);
+            return Ok(());
+        }
         for (_, fate) in lock().iter_mut().filter(|(number, _)| outcome.reached.contains(number)) {
             *fate.reaches.entry(trials.name).or_default() += 1;
-        }
-        if outcome.has_passed {
-            return Ok(());
-        }
-        if !trial.run(&[])?.has_passed {
-            println!("{} fails without a mutant, and so shows nothing", trial.name);
-            return Ok(());
         }
         for number in culprits(&uncaught, &outcome, &|mutants| trial.run(mutants))? {
             println!("{} catches {}", trial.name, build.sources.probes[number].name());
             lock().entry(number).or_default().catch.get_or_insert((trials.name, trial.name.clone()));
         }
         Ok(())
-    })
+    })?;
+    Ok(useless.into_inner().expect("noting a failure does not panic"))
 }
 
 /// Those of `enabled` with each of which a trial fails, given its `outcome` with all of them.
@@ -99,7 +107,7 @@ pub(super) fn culprits(
     outcome: &Outcome,
     run: &impl Fn(&[usize]) -> Result<Outcome, Failure>,
 ) -> Result<Vec<usize>, Failure> {
-    if outcome.has_passed {
+    if outcome.failure.is_none() {
         return Ok(Vec::new());
     }
     let (mut reached, mut rest): (Vec<usize>, Vec<usize>) =

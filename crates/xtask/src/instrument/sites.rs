@@ -154,7 +154,7 @@ impl Visit<'_> for Finder<'_> {
         }
         let unless = format!("unless `{condition}`");
         match choice.else_branch.as_ref().map(|(_, otherwise)| &**otherwise) {
-            _ if mentions_injected_bug(self.text(&choice.cond)) && !needs_injected_bug(&choice.cond) => {}
+            _ if excludes_injected_bug(&choice.cond) => {}
             Some(Expr::Block(otherwise)) => self.add_block(&unless, &otherwise.block),
             // The next `if` of the chain has the branches.
             Some(_) => {}
@@ -208,7 +208,12 @@ impl Visit<'_> for Finder<'_> {
         if !has_let(&binary.left) && !has_let(&binary.right) {
             let operator = self.text(&binary.op);
             for other in operators::alternatives(operator) {
-                let what = format!("`{other}` replaces `{operator}` in `{}`", self.quote(binary));
+                // The parts of a chain all begin at the same place, so only the operands next to the operator tell them apart.
+                let what = format!(
+                    "`{other}` replaces `{operator}` in `{} {operator} {}`",
+                    self.quote(last_operand(&binary.left)),
+                    self.quote(&binary.right)
+                );
                 let replacement =
                     format!("({}) {other} ({})", self.text(&binary.left), self.text(&binary.right));
                 self.add_replacement(&what, binary, &replacement);
@@ -254,6 +259,18 @@ fn has_let(condition: &Expr) -> bool {
         Expr::Binary(binary) => has_let(&binary.left) || has_let(&binary.right),
         other => matches!(other, Expr::Let(_)),
     }
+}
+
+fn last_operand(expression: &Expr) -> &Expr {
+    match expression {
+        Expr::Binary(binary) if matches!(binary.op, BinOp::And(_) | BinOp::Or(_)) => &binary.right,
+        other => other,
+    }
+}
+
+/// Whether a condition fails only while a bug is injected.
+fn excludes_injected_bug(condition: &Expr) -> bool {
+    matches!(condition, Expr::Unary(negation) if needs_injected_bug(&negation.expr))
 }
 
 fn mentions_injected_bug(text: &str) -> bool {

@@ -96,7 +96,8 @@ fn only_a_mutant_that_fails_a_trial_alone_is_a_culprit() {
     let run = |enabled: &[usize]| {
         let end = enabled.iter().copied().filter(|number| [3, 8].contains(number)).min();
         let has_pair = enabled.contains(&4) && enabled.contains(&5);
-        Ok(Outcome { has_passed: end.is_none() && !has_pair, reached: (0..=end.unwrap_or(9)).collect() })
+        let failure = (end.is_some() || has_pair).then(String::new);
+        Ok(Outcome { failure, reached: (0..=end.unwrap_or(9)).collect() })
     };
     let all = Vec::from_iter(0..12);
     let mut found = culprits(&all, &run(&all).unwrap(), &run).unwrap();

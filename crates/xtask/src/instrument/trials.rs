@@ -1,4 +1,4 @@
-//! The checks that run on an instrumented build. A *trial* is one process that passes or fails: some seeds of `swarm`, a program of Rust
+//! The checks that run on an instrumented build. A *trial* is one process that passes or fails: a seed of `swarm`, a program of Rust
 //! tests, or a file of end-to-end tests.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::{fs, thread};
 
 use super::{CRATES, Instrumented, build_failure, cargo_messages};
 use crate::e2e::{Python, Suite};
-use crate::process::{Failure, Task, read_file, write_file};
+use crate::process::{Failure, Finished, Task, read_file, write_file};
 
 /// The slowest seeds take a few seconds.
 const SEED_LIMIT: Duration = Duration::from_secs(60);
@@ -26,8 +26,8 @@ pub(super) struct Trial<'a> {
 }
 
 pub(super) struct Outcome {
-    /// A trial that crashes or hangs has failed.
-    pub(super) has_passed: bool,
+    /// How it has failed, unless it has passed. A crash or a hang is a failure too.
+    pub(super) failure: Option<String>,
     pub(super) reached: BTreeSet<usize>,
 }
 
@@ -39,14 +39,17 @@ impl Trial<'_> {
         write_file(&log, "")?;
         let mutants: Vec<String> = mutants.iter().map(usize::to_string).collect();
         let task = (self.task)().variable("PROBES_LOG", &log).variable("PROBES_MUTANTS", mutants.join(" "));
-        let has_passed = match task.without_errors().keep() {
-            Ok(finished) => finished.status.success(),
-            Err(Failure::TooLong { .. }) => false,
+        let command = task.shown();
+        let failure = match task.discard_stderr().keep() {
+            Ok(Finished { status, .. }) => {
+                (!status.success()).then(|| Failure::Exit { command, status }.to_string())
+            }
+            Err(hang @ Failure::TooLong { .. }) => Some(hang.to_string()),
             Err(failure) => return Err(failure),
         };
         let reached = read_file(&log)?.lines().filter_map(|line| line.parse().ok()).collect();
         fs::remove_file(&log).map_err(|source| Failure::File { path: log, source })?;
-        Ok(Outcome { has_passed, reached })
+        Ok(Outcome { failure, reached })
     }
 }
 

@@ -198,7 +198,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "the share of the server's branches that `swarm` reaches has not fallen",
         parts: 1,
         units: "branches",
-        paths: "crates/lab/src/cluster/swarm crates/xtask/src/instrument",
+        paths: "crates/lab/src/cluster/swarm crates/xtask/src/instrument crates/xtask/branches.json",
     },
     Subject {
         name: "determinism",
