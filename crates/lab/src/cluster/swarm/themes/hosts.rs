@@ -67,6 +67,8 @@ pub(super) fn prepare_outages(swarm: &mut Swarm, stage: &mut Stage) {
     swarm.faults = FaultSet::of(&[FaultKind::UnsyncedLost, FaultKind::Torn]);
     swarm.safety_ns = SECOND_NS;
     swarm.liveness_ns += 100 * SECOND_NS;
+    // Small feeds bring alterations with them. A copy of `default` fixes its number of replicas, and a drain would rightly be refused.
+    stage.features.retain(|feature| *feature != Feature::Alter);
     stage.keyspaces.truncate(3);
     use_every_replication(stage);
 }
