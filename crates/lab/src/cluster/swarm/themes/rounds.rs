@@ -51,6 +51,10 @@ impl Theme for Rounds {
 
     fn configure(&self, setup: &mut SwarmSetup, _: &mut Random) {
         configure_calm(setup);
+        // With late jobs and entries of 16 bytes, the machine itself would need over a second for the scripts of one round.
+        for disk in &mut setup.disks {
+            disk.workers = disk.workers.punctual().with_whole_entries();
+        }
     }
 
     fn counters(&self) -> Vec<&'static str> {
