@@ -47,6 +47,10 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         }
         // The log's position stands in for a random number.
         let candidate = needed[world.wal.durable().0 as usize % needed.len()];
+        // Few seeds have feed files, so one of those comes first.
+        let is_first_feed_file =
+            |file: &NeededFile| matches!(file, NeededFile::Feed(_)) && repairs.feed_files == 0;
+        let candidate = needed.iter().copied().find(is_first_feed_file).unwrap_or(candidate);
         let file = *repairs.file.get_or_insert(candidate);
         self.step(repair_event(file), context);
     }
