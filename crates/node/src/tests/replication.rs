@@ -435,6 +435,41 @@ fn a_member_that_its_chain_has_dropped_is_not_shown_as_serving() {
     assert_eq!(shown_role(&mut cluster), (Value::bulk("tail"), 3));
 }
 
+/// The former member kept its replica while the move waited, and sent every read to the tail that it had last known.
+#[test]
+fn a_former_member_of_a_chain_reads_although_its_last_tail_has_failed() {
+    let mut cluster = Cluster::current(7, |_| ());
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION chain READS tail REPLICAS 3"), Value::ok());
+    assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+    let group = cluster.group_of("a:n");
+    let members = info(&mut cluster, "node");
+    let view =
+        |cluster: &Cluster, node: u64| cluster.nodes[&node].plane.groups.get(group).map(|it| it.core.view());
+    let ids: Vec<String> = members.iter().map(u64::to_string).collect();
+    cluster.ask(1, 2, &format!("KEYSPACE DRAIN {}", ids.join(" ")));
+    let former = loop {
+        let has_left = |node: &&u64| view(&cluster, **node).is_some_and(|view| view.role == "waiting");
+        if let Some(node) = members.iter().find(has_left) {
+            break *node;
+        }
+        if !cluster.settle_step() {
+            cluster.wake_next();
+        }
+    };
+    let tail = view(&cluster, former).and_then(|view| view.reader).expect("it knows a tail");
+
+    // Without a spare node, the move cannot end. It makes no progress until the controller has missed the tail.
+    let spare = (1..=7).find(|node| view(&cluster, *node).is_none()).expect("six nodes have replicas");
+    cluster.crash(spare, true);
+    cluster.crash(tail.0, true);
+    cluster.loses = Box::new(|_, _, frame| is_controller_frame(&frame.0));
+    cluster.advance(2_000);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.advance(5_000);
+    assert_eq!(view(&cluster, former).and_then(|view| view.reader), Some(tail));
+    assert_eq!(cluster.call(former, 3, "GET a:n"), Value::bulk("1"));
+}
+
 /// The values of all fields `role`, at any depth.
 fn roles(reply: &Value) -> Vec<Value> {
     let field = |(key, value): &(Value, Value)| match key.as_bytes() {

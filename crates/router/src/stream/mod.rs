@@ -320,6 +320,8 @@ impl Stream {
             .view()
             .reader
             .filter(|reader| *reader != scope.env.id() && !header.is_write && !header.needs_leader)
+            // A replica that has left its chain does not learn that its last tail was replaced.
+            .filter(|reader| replica.core.tracks_leader() || scope.env.shared.peers.is_alive(*reader))
             .filter(|reader| !target::would_refuse_query(*reader, self.group, request, scope.env.shared));
         match admission {
             Admission::Now
