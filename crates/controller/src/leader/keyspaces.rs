@@ -195,6 +195,8 @@ impl Task {
             {
                 None
             }
+            // A client's command is waiting for it, and any leader will do for that.
+            Step::Settle if keyspace.is_system() => Some(Step::Commit),
             Step::Settle if is_patient && !groups.all(|group| is_settled(shared, group)) => None,
             Step::Propagate(_) | Step::Settle if keyspace.prefix().is_none() => Some(Step::Commit),
             // A partition that is being split off would miss the change of fences.

@@ -205,6 +205,21 @@ fn the_coordinator_is_created_while_the_first_write_waits_for_its_locks() {
     }
 }
 
+/// The coordinator was activated only once its preferred leader had taken over, or after three seconds.
+#[test]
+fn the_first_transaction_does_not_wait_for_the_preferred_leader_of_its_coordinator() {
+    let mut slow = SlowCluster::new("raft", 0);
+    let cluster = &mut slow.cluster;
+    // The preferred leader campaigns first, and no other group has an election.
+    let mut preferred = None;
+    cluster.loses = Box::new(move |from, _, frame| {
+        format!("{frame:?}").contains("Vote {") && *preferred.get_or_insert(from) == from
+    });
+    let asked = cluster.ask(1, 1, "MSET k:a 1 b 2");
+    cluster.advance(2_500);
+    assert_eq!(cluster.told(asked), "+OK");
+}
+
 #[test]
 fn slow_disks_extend_the_retries_of_a_transaction_that_meets_a_full_log() {
     let (mut cluster, group) = cluster_with(3, "raft", |options| {
