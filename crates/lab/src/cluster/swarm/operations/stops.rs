@@ -1,6 +1,8 @@
 //! Planned stops. In a rolling upgrade every node is stopped once, and starts again with the new release.
 
+use keypact_node::internal::CatalogCheck;
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload};
@@ -47,10 +49,12 @@ impl Workload for Stops {
         stage.call(client, 0, (), &["SHUTDOWN".to_owned()], 0);
     }
 
-    /// `SHUTDOWN` has no reply. It counts as refused if the node closes the connection in order to stop, or is down already.
+    /// `SHUTDOWN` has no reply. It counts as refused if the node closes the connection in order to stop, or is down already. A node
+    /// that cannot confirm its catalog refuses it too, but keeps running.
     fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        if !is_uncertain(answer.last()) && !stage.old_nodes.is_empty() {
+        let keeps_running = *answer.last() == Value::Error(CatalogCheck::REFUSAL);
+        if !is_uncertain(answer.last()) && !keeps_running && !stage.old_nodes.is_empty() {
             stage.old_nodes.pop();
             stage.running_operations -= 1;
         }
