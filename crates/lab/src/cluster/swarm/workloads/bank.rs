@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_node::Node;
 use keypact_resp::Value;
-use keypact_simulator::{Counters, Violation};
+use keypact_simulator::{Counters, SECOND_NS, Violation};
 
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::stage::{Shared, Site, Stage, think_ns};
@@ -16,11 +16,15 @@ type Client<'a> = clients::Client<'a, (Sites, Order)>;
 const CLIENTS: usize = 3;
 /// After the faults, each client commits a transaction over all lists, and then checks the total.
 const FINAL_JOBS: u32 = 2;
+/// A token lasts an hour, and some seeds skip more time than that. A client gives up a repeat after half of it.
+const REPEAT_NS_MAX: u64 = 1_800 * SECOND_NS;
 
 #[derive(Default)]
 struct Progress {
     /// What the last reply calls for.
     next: Option<(Sites, Order)>,
+    /// When the call with that reply was sent.
+    sent_ns: u64,
     /// The final jobs that it has begun, and those that have succeeded.
     begun: u32,
     succeeded: u32,
@@ -63,6 +67,10 @@ impl Workload for Bank {
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
         let progress = &mut self.clients[client.index];
+        let has_token = |(_, commands): &Order| commands.iter().any(|command| command.starts_with("ONCE"));
+        progress
+            .next
+            .take_if(|(_, order)| has_token(order) && client.now_ns > progress.sent_ns + REPEAT_NS_MAX);
         let (sites, order) = progress.next.take().unwrap_or_else(|| {
             let sites = [0, 1, 2].map(|at| stage.site(at));
             let places = places(&stage, sites);
@@ -95,6 +103,7 @@ impl Workload for Bank {
         let history = self.histories.get_mut(&sites).expect("the order came from this history");
         let next_order = history.answered(order, &answer, client.random)?;
         progress.next = next_order.map(|order| (sites, order));
+        progress.sent_ns = answer.sent_ns;
         if has_succeeded {
             progress.succeeded = progress.begun;
         }
