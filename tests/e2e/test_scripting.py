@@ -170,6 +170,19 @@ def test_a_pause_and_a_lack_of_memory_spare_scripts_that_do_not_write(node):
     assert node("EVAL", "#!lua flags=no-writes\nreturn redis.call('dbsize')", 0) == 0
 
 
+def test_a_pause_spares_a_script_that_has_waited_for_the_catalog_behind_another_reply(make_cluster):
+    node = make_cluster(3).nodes[0]
+    assert node("KEYSPACE", "CREATE", "strict", "READS", "read-index") == "OK"
+    assert node("SET", "strict:k", "v") == "OK"
+    assert node("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
+    # The second script waits for a round trip to the catalog, which ends long before the first script does.
+    slow = ("EVAL_RO", "for i = 1, 5e6 do end return 1", 1, "k")
+    strict = ("EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])", 1, "strict:k")
+    with node.connect() as connection:
+        connection.socket.sendall(encode(*slow) + encode(*strict))
+        assert [connection.read(), connection.read()] == [1, b"v"]
+
+
 def test_writes_that_fit_an_entry_only_singly_are_not_batched(make_cluster):
     node = make_cluster(1, value_limit_bytes=100_000).nodes[0]
     script = ("EVAL", "redis.call('SET', 'a', ('x'):rep(90000)) return redis.call('INCR', 'n')", 0)

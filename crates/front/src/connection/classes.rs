@@ -6,10 +6,9 @@
 use keypact_data::internal::Owner;
 use keypact_data::table::{self, Spec};
 use keypact_data::{Command, Flags};
+use keypact_node::Node;
 use keypact_resp::{ErrorReply, Version};
 
-use super::Connection;
-use super::pause::Pause;
 use super::profile::Profile;
 use crate::users::permissions::{changes_named_reader, is_keypact};
 
@@ -113,20 +112,10 @@ fn classify(spec: &Spec) -> Class {
     }
 }
 
-pub(super) fn may_write(command: &Command) -> bool {
-    command.spec().is_write() || command.spec().flags.contains(Flags::MAY_REPLICATE)
-}
-
-/// Whether `CLIENT PAUSE` holds the command back.
-pub(crate) fn is_paused(pause: Pause, connection: &Connection, command: &Command) -> bool {
-    match command.spec().name {
-        // Operators can always inspect the node and end the pause.
-        "keypact" | "auth" | "client|unpause" => false,
-        _ if connection.profile.sentinel.is_some() => false,
-        _ if pause.is_total => true,
-        "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
-        _ => may_write(command),
-    }
+/// A script counts unless the node knows that it only reads.
+pub(super) fn may_write(command: &Command, node: &Node) -> bool {
+    let spec = command.spec();
+    (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) && !node.is_read_only_script(command)
 }
 
 /// Why the connection's state forbids a command.

@@ -1,5 +1,11 @@
 //! `CLIENT PAUSE`.
 
+use keypact_data::Command;
+use keypact_node::Node;
+
+use super::Connection;
+use super::classes::may_write;
+
 /// Which commands are held back, and until when.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pause {
@@ -13,5 +19,17 @@ impl Pause {
     pub(crate) fn merge(self, other: Option<Pause>) -> Pause {
         let Some(other) = other else { return self };
         Pause { until_ns: self.until_ns.max(other.until_ns), is_total: self.is_total || other.is_total }
+    }
+
+    /// Whether it holds the command back.
+    pub(crate) fn holds(self, connection: &Connection, command: &Command, node: &Node) -> bool {
+        match command.spec().name {
+            // Operators can always inspect the node and end the pause.
+            "keypact" | "auth" | "client|unpause" => false,
+            _ if connection.profile.sentinel.is_some() => false,
+            _ if self.is_total => true,
+            "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
+            _ => may_write(command, node),
+        }
     }
 }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_data::{Command, CommandId};
-use keypact_node::SessionId;
 use keypact_node::internal::scheduler::{Scheduler, Ticket};
 use keypact_node::internal::sorted::SortedMap;
+use keypact_node::{Node, SessionId};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -456,13 +456,13 @@ impl Clients {
     }
 
     /// Whether `CLIENT PAUSE` holds this connection's next command.
-    pub(crate) fn is_paused(&self, connection: &Connection) -> bool {
+    pub(crate) fn is_paused(&self, connection: &Connection, node: &Node) -> bool {
         let (Some(pause), Some(command)) = (self.pause, &connection.held) else { return false };
-        super::classes::is_paused(pause, connection, command)
+        pause.holds(connection, command, node)
     }
 
     /// Whether the connection is scheduled again when a pause or a wait for the catalog ends, and need not be before.
-    pub(crate) fn is_held_back(&self, connection: &Connection) -> bool {
-        self.is_paused(connection) || self.awaiting_catalog.contains_key(&connection.id)
+    pub(crate) fn is_held_back(&self, connection: &Connection, node: &Node) -> bool {
+        self.is_paused(connection, node) || self.awaiting_catalog.contains_key(&connection.id)
     }
 }

@@ -35,7 +35,7 @@ impl Transaction {
     /// Adds a command that concerns only the node.
     #[inline]
     pub(crate) fn add(&mut self, command: &Command, node: &Node) {
-        self.has_writes |= may_write(command) && !node.is_read_only_script(command);
+        self.has_writes |= may_write(command, node);
         self.count(command);
     }
 

@@ -19,9 +19,8 @@ use crate::access::login::UNDECIDED;
 use crate::commands::host_wide::Destination;
 use crate::commands::monitor::show_to_monitors;
 use crate::commands::{Outcome, cursors};
-use crate::connection::classes::{Class, is_paused, refusal};
+use crate::connection::classes::{Class, refusal};
 use crate::connection::output::{self, reply_bytes};
-use crate::connection::pause::Pause;
 use crate::connection::profile::Profile;
 use crate::connection::rdb_transfer::RdbTransfer;
 use crate::connection::registry::Monitor;
@@ -68,12 +67,6 @@ fn prefetch(node: &Node, connection: &Connection) {
     if count > 1 {
         node.prefetch_pipeline(connection.id, connection.profile.database, &keys[..count], gets);
     }
-}
-
-/// A pause of writes lets a script run if the node knows that it only reads.
-#[inline]
-fn is_held(pause: Pause, connection: &Connection, command: &Command, node: &Node) -> bool {
-    is_paused(pause, connection, command) && (pause.is_total || !node.is_read_only_script(command))
 }
 
 /// The database that a `SELECT` chooses if it succeeds.
@@ -307,7 +300,7 @@ impl Front {
             matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
         if (is_barrier && connection.in_flight() > 0)
             || awaits_cluster
-            || pause.is_some_and(|pause| is_held(pause, connection, &command, &self.host.node))
+            || pause.is_some_and(|pause| pause.holds(connection, &command, &self.host.node))
         {
             connection.held = Some(command);
             return;

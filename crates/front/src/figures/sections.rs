@@ -44,7 +44,7 @@ pub(super) const CLIENTS: &[Row] = &[
     field("maxclients", Same, &|r| r.sources.setup.max_clients(r.host)),
     field("client_recent_max_input_buffer", Maximum, &|r| r.buffers.largest_input_bytes),
     field("client_recent_max_output_buffer", Maximum, &|r| r.buffers.largest_output_bytes),
-    field("blocked_clients", Sum, &|r| r.sessions.blocked_clients + r.clients.iter().filter(|it| r.clients.is_paused(it)).count()),
+    field("blocked_clients", Sum, &|r| r.sessions.blocked_clients + r.clients.iter().filter(|it| r.clients.is_paused(it, r.node)).count()),
     shared("tracking_clients"),
     field("watching_clients", Sum, &|r| r.sessions.watching_clients),
     field("total_watched_keys", Sum, &|r| r.sessions.watched_keys),

@@ -15,7 +15,7 @@ pub(crate) fn flags(host: &Host, connection: &Connection) -> String {
         ('O', profile.is_monitor),
         ('P', profile.is_subscribed),
         ('x', connection.queued().is_some()),
-        ('b', state.blocked || host.world.clients.is_paused(connection)),
+        ('b', state.blocked || host.world.clients.is_paused(connection, &host.node)),
         ('t', tracking.is_some()),
         ('R', profile.is_redirect_broken),
         ('B', tracking.is_some_and(|(options, _)| options.is_broadcast)),

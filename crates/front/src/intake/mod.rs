@@ -157,7 +157,9 @@ impl Intake {
             let is_finished = connection.is_finished();
             let must_read = connection.is_readable && connection.wants_input();
             let can_resume = connection.is_waiting && connection.can_dispatch(&self.limits, all_bytes);
-            if must_read || (can_resume && !clients.get(id).is_some_and(|c| clients.is_held_back(c))) {
+            if must_read
+                || (can_resume && !clients.get(id).is_some_and(|c| clients.is_held_back(c, &host.node)))
+            {
                 clients.schedule(id);
             }
             clients.statistics.counters.output_bytes += bytes as u64;
