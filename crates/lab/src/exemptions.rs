@@ -93,6 +93,8 @@ exemptions! {
         "A minority of wrong clocks neither stops it nor expires a key early, apart from `clock_skew_bound_ms` and the delay of a message.";
     UnconfirmedTime, "unconfirmed-time", "operate/clocks.md",
         "Its time runs on from where it stopped, so older keys and absolute expiry times end late.";
+    UnconfirmedMoment, "unconfirmed-moment", "operate/clocks.md",
+        "They have the earlier time too, so a restored moment of this period can have later writes";
     ClocksSetBack, "clocks-set-back", "build/change-feeds.md",
         "If a majority's clocks are [set back](../decisions/0014-stamps-within-a-majority.md), keys keep their remaining time.";
 

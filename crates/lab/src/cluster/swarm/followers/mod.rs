@@ -10,7 +10,7 @@
 //! | `success-is-complete` | after exit code 0, the copy has every write that was acknowledged before the request to finish |
 //! | `lag-is-true` | a standby has every write that was older at the measurement than the lag that it reports |
 //! | `tool-reads-latest` | a tool's connection reads every acknowledged write, although the keyspace has `READS stale` |
-//! | `moment-is-exact` | unless clocks jump, a restore of a moment has the writes before it, and none that were sent later |
+//! | `moment-is-exact` | unless clocks jump, a restore of a moment has the writes before it, and none that were sent later by the cluster's time |
 //! | `moment-is-causal` | it has no write without those that were acknowledged before on the same connection |
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |

@@ -28,6 +28,8 @@ struct Write {
     connection: u64,
     sent_ns: u64,
     acknowledged_ns: Option<u64>,
+    /// How far the time of the client's node may have been behind after its restarts. Its frames carry that time to the write's leader.
+    time_lost_ns: u64,
 }
 
 #[derive(Debug)]
@@ -104,7 +106,9 @@ impl Witnesses {
                 [format!("KEYSPACE CREATE {tag} REPLICATION gossip ACKS 1"), format!("SET {tag}:key x")];
             return stage.call(client, 0, (), &commands, 0);
         }
-        let write = Write { connection: self.connections, sent_ns: client.now_ns, acknowledged_ns: None };
+        let sent_ns = client.now_ns;
+        let time_lost_ns = client.node().map_or(0, |node| stage.faults.time_lost_ns(node, sent_ns));
+        let write = Write { connection: self.connections, sent_ns, acknowledged_ns: None, time_lost_ns };
         // An index beyond the witnesses creates one, so at most a third of the writes are deletions.
         let mut index = client.random.index(3 * self.all.len() + 1);
         let command = match self.all.get_mut(index) {
@@ -166,12 +170,20 @@ impl Witnesses {
                 _ => continue,
             };
             let has_feed = || is_linearizable && !claim.is_periodic(&keyspace.name);
+            // While all clocks are right, the first majority that meets confirms the time.
+            let may_seem_earlier = |write: Write| {
+                !stage.are_clocks_right
+                    && is_excluded(write)
+                    && write.sent_ns.saturating_sub(write.time_lost_ns) <= until_ns
+            };
+            let unwanted = if must_exist { witness.deletion } else { Some(witness.creation) };
             // A periodic copy may also have the writes that were made while it began.
             let is_right = copy.has(keyspace.database, &witness.key) == must_exist
                 || Exemption::MissingModule
                     .applies(must_exist && witness.needs_module && self.excuses_modules)
                 || Exemption::PeriodicCopy.applies(!(has_feed() || (covers_gossip && must_exist)))
-                || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica(witness.site));
+                || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica(witness.site))
+                || Exemption::UnconfirmedMoment.applies(unwanted.is_some_and(may_seem_earlier));
             require(is_right, property, || {
                 let verb = if must_exist { "lacks" } else { "has" };
                 format!("the copy of {from_ns} ns {verb} {witness:?}")
@@ -269,7 +281,7 @@ mod tests {
     fn only_an_earlier_moment_that_warns_of_a_periodic_copy_may_lack_a_write() {
         let mut stage = Stage::default();
         stage.keyspaces.push(Keyspace::new("orders", 0, Class::Linearizable));
-        let creation = Write { connection: 1, sent_ns: 1, acknowledged_ns: Some(2) };
+        let creation = Write { connection: 1, sent_ns: 1, acknowledged_ns: Some(2), time_lost_ns: 0 };
         let witness = Witness {
             site: stage.site(0),
             key: "orders:1".to_owned(),
@@ -287,6 +299,37 @@ mod tests {
                 warnings: &warnings,
                 ..Claim::at_least("moment-is-exact", 3)
             };
+            assert_eq!(witnesses.check(&Contents::default(), claim, &stage).is_ok(), is_excused);
+        }
+    }
+
+    #[test]
+    fn a_moment_may_have_a_later_write_only_within_the_time_that_its_node_has_lost() {
+        let write = |sent_ns: u64, time_lost_ns: u64| Write {
+            connection: 1,
+            sent_ns,
+            acknowledged_ns: Some(sent_ns + 1),
+            time_lost_ns,
+        };
+        // The moment is at 10 ns, and it lacks a key that was created before.
+        let claim = Claim { until_ns: 10, ..Claim::at_least("moment-is-exact", 10) };
+        for (deletion, are_clocks_right, is_excused) in [
+            (Some(write(15, 5)), false, true),
+            (Some(write(15, 4)), false, false),
+            (Some(write(15, 5)), true, false),
+            (None, false, false),
+        ] {
+            let mut stage = Stage::default();
+            stage.keyspaces.push(Keyspace::new("orders", 0, Class::Linearizable));
+            stage.are_clocks_right = are_clocks_right;
+            let witness = Witness {
+                site: stage.site(0),
+                key: "orders:1".to_owned(),
+                needs_module: false,
+                creation: write(6, 5),
+                deletion,
+            };
+            let witnesses = Witnesses { all: vec![witness], ..Witnesses::default() };
             assert_eq!(witnesses.check(&Contents::default(), claim, &stage).is_ok(), is_excused);
         }
     }

@@ -68,11 +68,29 @@ impl FaultRecord {
 
     /// Whether a node may not have known the cluster's time at or after `since_ns`: it has started, and not reached all others for a while since.
     pub(in crate::cluster::swarm) fn may_lack_time(&self, since_ns: u64, now_ns: u64) -> bool {
+        self.has_any(self.last_connected_ns(since_ns, now_ns), now_ns, |fault| {
+            matches!(fault, Fault::Down(_))
+        })
+    }
+
+    /// How far the node's time may be behind because it runs on from where it stopped. That is how long the node has been down since it last
+    /// reached all others for a while.
+    pub(in crate::cluster::swarm) fn time_lost_ns(&self, node: NodeId, now_ns: u64) -> u64 {
+        let connected_ns = self.last_connected_ns(now_ns, now_ns);
+        self.periods(now_ns, |fault| *fault == Fault::Down(node))
+            .iter()
+            // Before its first start, a node has no time to run on from.
+            .filter(|period| period.from_ns > 0 && period.until_ns >= connected_ns)
+            .map(|period| period.until_ns.saturating_sub(period.from_ns))
+            .sum()
+    }
+
+    /// The latest time, up to `at_ns`, at which all nodes had been connected for long enough to hear each other.
+    fn last_connected_ns(&self, at_ns: u64, now_ns: u64) -> u64 {
         let separates = |fault: &Fault| {
             matches!(fault, Fault::Down(_) | Fault::Paused(_) | Fault::Excluded(_) | Fault::Link(..))
         };
-        let connected_ns = last_gap_ns(self.periods(now_ns, separates), CONTACT_NS, since_ns);
-        self.has_any(connected_ns, now_ns, |fault| matches!(fault, Fault::Down(_)))
+        last_gap_ns(self.periods(now_ns, separates), CONTACT_NS, at_ns)
     }
 
     /// Whether a node may have answered the call without a change of the catalog that was requested at `change_ns` and acknowledged before

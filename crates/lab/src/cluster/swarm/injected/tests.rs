@@ -76,6 +76,17 @@ fn a_stalled_node_falls_back_only_after_a_second_unless_it_was_cut_off_before() 
 }
 
 #[test]
+fn a_node_lacks_the_time_of_its_own_outages_until_all_nodes_are_connected() {
+    let mut record = record((0, 0));
+    for (from_ms, until_ms) in [(5_000, 6_000), (10_000, 11_500), (12_000, 12_500)] {
+        record.add(Fault::Down(VICTIM), from_ms * MS, until_ms * MS);
+    }
+    record.add(Fault::Down(NODES[1]), 10_000 * MS, 16_000 * MS);
+    let lost_ms = |(node, at_ms): (NodeId, u64)| record.time_lost_ns(node, at_ms * MS) / MS;
+    assert_eq!([(VICTIM, 16_500), (NODES[2], 16_500), (VICTIM, 17_500)].map(lost_ms), [2_000, 0, 0]);
+}
+
+#[test]
 fn a_request_restarts_only_its_own_feeds_and_only_for_earlier_readers() {
     let mut record = record((0, 0));
     requests::note(&parse_command("KEYSPACE DROP s1 KEEP"), &mut record, 10_000 * MS);
