@@ -64,8 +64,13 @@ pub(super) struct Sources {
     tags: Ids,
 }
 
-fn has_reached(store: &convergent::Store, version: &[u8]) -> bool {
-    DotContext::decode(version.to_vec().into()).is_ok_and(|version| store.version().contains_all(&version))
+/// Whether the local gossip replica has applied these events. The store's version alone cannot tell, because the group forgets
+/// the events of a replica that has left, which that replica still reports until it is dropped.
+fn has_reached(cx: &Services<'_>, group: GroupId, version: &[u8]) -> bool {
+    let Some(state) = cx.replica(group).and_then(|replica| replica.core.handover_state()) else {
+        return false;
+    };
+    DotContext::decode(version.to_vec().into()).is_ok_and(|version| state.has(&version))
 }
 
 fn has_span(partition: &Partition, span: &Span) -> bool {
@@ -186,7 +191,7 @@ impl Sources {
                 })
             }
             Question::Restored { position, version } => {
-                let is_behind = store.is_some_and(|store| !has_reached(store, version))
+                let is_behind = (store.is_some() && !has_reached(cx, group, version))
                     || cx.partition(group).is_some_and(|partition| partition.restore_position() < *position);
                 (!is_behind).then_some(Answer::Confirmed)
             }
@@ -248,7 +253,7 @@ impl Sources {
         let (data, keys) = if let Some(store) =
             cx.replica(group).and_then(|replica| replica.core.adapter.convergent_store())
         {
-            let export = has_reached(store, &version).then(|| GossipExport::new(store, group, cx))?;
+            let export = has_reached(cx, group, &version).then(|| GossipExport::new(store, group, cx))?;
             let keys = store.key_count() as u64;
             wake_at(cx, cx.now_ns() + REVIEW_NS);
             (Data::Gossip(Box::new(export)), keys)

@@ -1,9 +1,9 @@
-//! The start of a backup, while replicas wrongly believe that they lead.
+//! The start of a backup, while replicas wrongly believe that they lead, or have left their group.
 
 use keypact_catalog::CATALOG;
 use keypact_coordination::raft::{Body, Raft};
 use keypact_features::FORMAT;
-use keypact_protocol::NodeId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
 use keypact_shared::wire::Frame;
@@ -56,6 +56,42 @@ fn a_backup_that_cannot_start_gives_up_although_another_partition_has_jobs() {
     let begun = cluster.ask(leader, 2, &format!("BACKUP BEGIN {FORMAT}"));
     cluster.advance(30_000);
     assert_eq!(cluster.told(begun), "-CLUSTERDOWN");
+}
+
+/// The identities in the version of a node's gossip replica.
+fn writers(cluster: &Cluster, node: u64, group: GroupId) -> Vec<u64> {
+    let replica = cluster.nodes[&node].plane.groups.get(group).expect("the node has a replica");
+    let counts = replica.core.adapter.gossip().expect("it uses gossip").event_counts();
+    counts.keys().copied().collect()
+}
+
+/// The first backup makes the move keep the old replica, which reports a write that the members have forgotten.
+#[test]
+fn a_backup_does_not_wait_for_gossip_writes_that_the_group_has_forgotten() {
+    let mut cluster = cluster(3, &["g REPLICATION gossip PARTITIONING hash PARTITIONS 1 REPLICAS 2"]);
+    cluster.advance(1_000);
+    let group = cluster.group_of("g:k");
+    let placements = &cluster.nodes[&1].catalog().group(group).expect("it exists").replicas;
+    let (leaving, staying) = (placements[0].node.0, placements[1].node.0);
+    let joining = 6 - leaving - staying;
+    assert_eq!(cluster.call(leaving, 1, "SET g:k old"), Value::ok());
+    let retired = writers(&cluster, leaving, group)[0];
+    cluster.until(|cluster| writers(cluster, staying, group).contains(&retired));
+    assert_eq!(cluster.call(staying, 1, "SET g:k new"), Value::ok());
+
+    let first = cluster.call(staying, 2, &format!("BACKUP BEGIN {FORMAT}"));
+    assert!(matches!(first, Value::Array(_)), "{first:?}");
+    assert_eq!(cluster.call(1, 1, &format!("KEYSPACE MOVE g 0 {leaving} {joining}")), Value::ok());
+    cluster.until(|cluster| !writers(cluster, staying, group).contains(&retired));
+    assert!(writers(&cluster, leaving, group).contains(&retired));
+
+    let second = cluster.ask(staying, 3, &format!("BACKUP BEGIN {FORMAT}"));
+    cluster.advance(2_000);
+    assert!(matches!(cluster.answer(second), Some(Value::Array(_))), "{}", cluster.told(second));
+    for session in [2, 3] {
+        assert!((0..100).any(|_| cluster.call(staying, session, "BACKUP READ") == Value::Null));
+    }
+    cluster.until(|cluster| cluster.nodes[&1].catalog().group(group).is_some_and(|it| !it.is_moving()));
 }
 
 /// The node returns without the marker, and comes to lead the partition before it hears from the catalog.

@@ -7,7 +7,7 @@ use keypact_protocol::{Lsn, NodeId};
 use super::GossipAdapter;
 use crate::protocols::adapter::Effects;
 
-/// What a handover needs to know about a local gossip replica.
+/// What a handover, a backup or a restore needs to know about a local gossip replica.
 #[derive(Clone, Copy)]
 pub struct HandoverState<'a> {
     adapter: &'a GossipAdapter,
@@ -24,6 +24,7 @@ impl HandoverState<'_> {
         self.adapter.work.is_idle() && self.has_synced(self.last_lsn)
     }
 
+    /// Whether it has applied these events, including those that the group has since forgotten.
     pub fn has(self, events: &DotContext) -> bool {
         self.adapter.host.protocol().has_seen(events)
     }
