@@ -14,7 +14,7 @@ use super::deliveries::Deliveries;
 use super::relocations::{Injector, RelocationWatch, is_relocating};
 use crate::clients::{WholeNode, require};
 use crate::node::disk::NodeDisk;
-use crate::node::driver::{CLOCK_REBASED, Direct, Engine, NodeDriver, RESET};
+use crate::node::driver::{CLOCK_REBASED, Direct, Engine, FULL_DISK_BYPASSED, NodeDriver, RESET};
 use crate::node::front::FrontEngine;
 use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::states::{Samples, StateWatch, catalog_hash};
@@ -269,7 +269,7 @@ impl Process for ClusterProcess {
         counters.add("clock-hours-wrong", self.has_wrong_clock.into());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
-        counters.add("full-disk-bypassed", self.driver.logged("disk"));
+        counters.add(FULL_DISK_BYPASSED, self.driver.logged(FULL_DISK_BYPASSED));
         counters.add("slow-node-detected", self.driver.logged("slow"));
         counters.add(CLOCK_REBASED, self.driver.logged(CLOCK_REBASED));
         for (_, statistics) in self.node().replicas().partition_statistics() {

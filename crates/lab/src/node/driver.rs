@@ -53,6 +53,8 @@ pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
 
 /// The kind under which rebases of a partition's clock are also counted.
 pub(crate) const CLOCK_REBASED: &str = "clock-rebased";
+/// A group went on without its replica at this node, whose disk is full.
+pub(crate) const FULL_DISK_BYPASSED: &str = "full-disk-bypassed";
 
 /// The size of a disk job that writes only metadata.
 const METADATA_BYTES: u64 = 4_096;
@@ -563,6 +565,9 @@ impl NodeIo for World {
         *self.logged.entry(event.kind).or_default() += 1;
         if event.kind == "snapshot" && event.message.contains("to the reader") {
             *self.logged.entry(READER_SNAPSHOT).or_default() += 1;
+        }
+        if event.kind == "disk" && event.message.contains("continues without this node") {
+            *self.logged.entry(FULL_DISK_BYPASSED).or_default() += 1;
         }
         if event.kind == "clock" && event.group.is_some() {
             *self.logged.entry(CLOCK_REBASED).or_default() += 1;
