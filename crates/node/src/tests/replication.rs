@@ -447,15 +447,13 @@ fn a_former_member_of_a_chain_reads_although_its_last_tail_has_failed() {
         |cluster: &Cluster, node: u64| cluster.nodes[&node].plane.groups.get(group).map(|it| it.core.view());
     let ids: Vec<String> = members.iter().map(u64::to_string).collect();
     cluster.ask(1, 2, &format!("KEYSPACE DRAIN {}", ids.join(" ")));
-    let former = loop {
-        let has_left = |node: &&u64| view(&cluster, **node).is_some_and(|view| view.role == "waiting");
-        if let Some(node) = members.iter().find(has_left) {
-            break *node;
-        }
+    let former = (0..100_000).find_map(|_| {
         if !cluster.settle_step() {
             cluster.wake_next();
         }
-    };
+        members.iter().copied().find(|node| view(&cluster, *node).is_some_and(|view| view.role == "waiting"))
+    });
+    let former = former.expect("a member leaves the chain");
     let tail = view(&cluster, former).and_then(|view| view.reader).expect("it knows a tail");
 
     // Without a spare node, the move cannot end. It makes no progress until the controller has missed the tail.

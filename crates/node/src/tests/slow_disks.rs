@@ -1,11 +1,15 @@
 //! Clusters whose syncs outlast the configured timeouts. All times are virtual.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use keypact_catalog::System;
+use keypact_coordination::raft::Body;
 use keypact_protocol::GroupId;
 use keypact_shared::env::notices::Module;
 use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
@@ -211,12 +215,16 @@ fn the_first_transaction_does_not_wait_for_the_preferred_leader_of_its_coordinat
     let mut slow = SlowCluster::new("raft", 0);
     let cluster = &mut slow.cluster;
     // The preferred leader campaigns first, and no other group has an election.
-    let mut preferred = None;
+    let preferred = Rc::new(OnceCell::new());
+    let first_candidate = Rc::clone(&preferred);
     cluster.loses = Box::new(move |from, _, frame| {
-        format!("{frame:?}").contains("Vote {") && *preferred.get_or_insert(from) == from
+        let Frame::Message(PeerMessage::Heartbeats { lines, .. }) = &frame.0 else { return false };
+        lines.iter().any(|(_, message)| matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }))
+            && *first_candidate.get_or_init(|| from) == from
     });
     let asked = cluster.ask(1, 1, "MSET k:a 1 b 2");
     cluster.advance(2_500);
+    assert!(preferred.get().is_some(), "no request for a vote was lost");
     assert_eq!(cluster.told(asked), "+OK");
 }
 
