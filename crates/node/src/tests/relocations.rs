@@ -6,6 +6,7 @@ use keypact_shared::wire::Frame;
 
 use super::cluster::{Asked, Cluster};
 use super::sizes::pairs;
+use crate::backup::{Loss, Salvage};
 
 const COUNTERS: [&str; 4] = ["k:a", "k:m", "k:z", "other"];
 
@@ -315,4 +316,47 @@ fn transactions_and_changes_go_on_without_two_of_five_nodes() {
     cluster.advance(3_000);
     ok(&mut cluster, "MSET k:a 0 other 0");
     assert_exact_through(&mut cluster, &["ALTER k PARTITIONS 2"]);
+}
+
+/// Stops the node, and returns the keys and the loss that a recovery from it alone reports for each partition of `k`.
+fn recover_from(cluster: &mut Cluster, node: u64) -> Vec<(u64, Loss)> {
+    cluster.crash(node, true);
+    let mut salvage = Salvage::default();
+    salvage.add(cluster.recover(node).expect("the node can read its files"));
+    let salvaged = salvage.finish(cluster.wall_ms).expect("the node has a catalog");
+    let reports = salvaged.partitions.iter().filter(|report| report.keyspace == "k");
+    reports.map(|report| (report.keys, report.loss)).collect()
+}
+
+/// The node returns after the merge, and drops its sources before its replica of the target has received anything.
+#[test]
+fn a_recovery_reports_all_keys_as_lost_until_the_survivor_has_filled_its_target() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let policy = "REPLICATION leader-follower ACKS 1 DURABILITY always PARTITIONING range SPLIT k:m";
+    ok(&mut cluster, &format!("KEYSPACE CREATE k {policy}"));
+    ok(&mut cluster, "SET k:a 1");
+    ok(&mut cluster, "SET k:z 1");
+    cluster.advance(1_000);
+    let source = cluster.group_of("k:a");
+    cluster.crash(3, true);
+    cluster.advance(5_000);
+    ok(&mut cluster, "KEYSPACE MERGE k");
+    cluster.until(|cluster| cluster.group_of("k:a") != source);
+    until_done(&mut cluster);
+
+    let target = cluster.group_of("k:a");
+    cluster.loses = Box::new(move |_, to, frame| to == 3 && group_of(&frame.0) == Some(target));
+    cluster.start(3);
+    cluster.until(|cluster| {
+        let groups = &cluster.nodes[&3].plane.groups;
+        groups.get(source).is_none() && groups.get(target).is_some()
+    });
+    assert_eq!(recover_from(&mut cluster, 3), [(0, Loss::Everything)]);
+
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.start(3);
+    cluster.until(|cluster| {
+        cluster.nodes[&3].partitions().any(|(group, partition)| group == target && partition.has_imported())
+    });
+    assert_eq!(recover_from(&mut cluster, 3), [(2, Loss::RecentWrites)]);
 }

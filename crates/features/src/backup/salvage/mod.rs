@@ -38,7 +38,7 @@ pub enum Loss {
     Nothing,
     /// Writes that were acknowledged without the survivors.
     RecentWrites,
-    /// No survivor holds a copy.
+    /// No survivor holds a copy, or none has received all keys that a split, a merge or another change has moved there.
     Everything,
 }
 
@@ -240,6 +240,7 @@ impl BestCopies {
         found.map(|placement| placement.node.0).collect()
     }
 
+    /// Before the logs are applied, this only tells whether anything may be lost.
     #[warn(clippy::wildcard_enum_match_arm)]
     fn loss(&self, group: &GroupDescriptor) -> Loss {
         let policy = &group.policy;
@@ -256,6 +257,8 @@ impl BestCopies {
         let has_entries = self.logs.get(&group.id).is_some_and(|log| log.last.1 > 0);
         if survivors + copies > replicas {
             Loss::Nothing
+        } else if self.lacks_moved_keys(group.id) {
+            Loss::Everything
         } else if has_entries || self.keys(group.id) > 0 || survivors > 0 {
             Loss::RecentWrites
         } else {

@@ -33,13 +33,52 @@ impl BestCopies {
         self.catalog.topology().relocations().iter().find(|relocation| relocation.has_target(group))
     }
 
+    /// Whether the group began with a copy of other groups' keys.
+    fn is_split_off(&self, group: GroupId) -> bool {
+        self.catalog.group(group).is_some_and(|group| group.is_split_off)
+    }
+
+    /// Whether the survivors' copy of the group has received the keys that the group began with. Gossip does not record the
+    /// end of an import, so there any event counts.
+    fn is_filled(&self, group: GroupId) -> bool {
+        let is_filled = match (self.stores.get(&group), self.logs.get(&group)) {
+            (Some(store), _) => store.key_count() > 0 || !store.version().is_empty(),
+            (None, Some(log)) => log.partition.has_imported() || log.partition.target().sealed_epoch() > 0,
+            (None, None) => return false,
+        };
+        is_filled || !self.is_split_off(group)
+    }
+
+    /// Whether the survivors have all sources of the relocation, with the keys that it has taken from them.
+    fn has_sources(&self, relocation: &Relocation) -> bool {
+        let is_trimmed = |source: GroupId| {
+            let routed_since = self.logs.get(&source).map_or(0, |log| log.partition.source().routed_since());
+            relocation.is_trimming() && matches!(relocation.phase, Phase::Switched(at) if routed_since >= at)
+        };
+        relocation.sources.iter().all(|source| self.is_filled(*source) && !is_trimmed(*source))
+    }
+
+    /// Whether keys of any age may be missing from a group that began with a copy of them. A node that has missed a relocation
+    /// gives up the sources when it learns of it, although its replica of the target may still be empty.
+    ///
+    /// The range before the group may supply some keys, but nothing shows that it has all. Call this after the logs are applied.
+    pub(super) fn lacks_moved_keys(&self, group: GroupId) -> bool {
+        let is_whole = if self.has_copy(group) {
+            self.is_filled(group)
+        } else {
+            self.origin(group).is_some_and(|relocation| self.has_sources(relocation))
+        };
+        self.is_split_off(group) && !is_whole
+    }
+
     /// Whether the survivors have a state of the group that clients may have seen.
     pub(super) fn has_copy(&self, group: GroupId) -> bool {
-        let Some(partition) = self.logs.get(&group).map(|log| &log.partition) else {
-            return self.stores.contains_key(&group);
-        };
+        if self.stores.contains_key(&group) {
+            return self.is_filled(group);
+        }
+        let Some(partition) = self.logs.get(&group).map(|log| &log.partition) else { return false };
         match self.origin(group) {
-            _ if self.stores.contains_key(&group) || partition.has_imported() => true,
+            _ if partition.has_imported() => true,
             Some(relocation) => partition.target().sealed_epoch() >= relocation.fence_epoch.max(1),
             // The sources are gone or trimmed, so a part of the keys is all there is.
             None if self.catalog.supports(Feature::Relocations) && !partition.is_empty() => true,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use keypact_node::Partitioning;
 use keypact_node::backup::{KeyspaceSummary, Loss, PartitionReport, Salvaged, TransactionReport};
 use keypact_partitioning::hash::{SLOTS, Slot};
+use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
@@ -42,6 +43,8 @@ pub(super) struct Outcome<'a> {
     checkpointed: BTreeSet<String>,
     /// Until then, all nodes were connected.
     calm_until_ns: u64,
+    /// The node that was cut off then.
+    cut_off: Option<NodeId>,
     writes: &'a [Write],
     stage: &'a Stage,
 }
@@ -51,6 +54,7 @@ impl<'a> Outcome<'a> {
         salvaged: &Salvaged,
         checkpointed: BTreeSet<String>,
         calm_until_ns: u64,
+        cut_off: Option<NodeId>,
         writes: &'a [Write],
         stage: &'a Stage,
     ) -> Outcome<'a> {
@@ -60,6 +64,7 @@ impl<'a> Outcome<'a> {
             transactions: salvaged.transactions.clone(),
             checkpointed,
             calm_until_ns,
+            cut_off,
             writes,
             stage,
         }
@@ -95,8 +100,20 @@ impl<'a> Outcome<'a> {
 
     /// Whether other partitions may have logged the write than those that own its keys in the survivors' catalog.
     fn may_have_moved(&self, write: &Write) -> bool {
-        let since_ns = write.sent_ns.min(self.calm_until_ns).saturating_sub(SPREAD_NS);
+        self.may_have_relocated_since(write.sent_ns.min(self.calm_until_ns))
+    }
+
+    /// Also counts a relocation whose last entries may not have spread by then.
+    fn may_have_relocated_since(&self, at_ns: u64) -> bool {
+        let since_ns = at_ns.saturating_sub(SPREAD_NS);
         self.stage.has(Feature::Alter) && self.stage.conditions.relocating_ns >= Some(since_ns)
+    }
+
+    /// Whether the report gives up the partition, and its only survivor was cut off while a relocation may have filled it.
+    fn has_missed_relocation(&self, report: &PartitionReport) -> bool {
+        report.loss == Loss::Everything
+            && self.cut_off.is_some_and(|node| report.survivors == [node.0])
+            && self.may_have_relocated_since(self.calm_until_ns)
     }
 
     /// Whether the write may be in the last second of a surviving log. That log reaches at least to each write that has spread.
@@ -138,8 +155,12 @@ impl<'a> Outcome<'a> {
         if needs_no_explanation {
             return Ok(());
         }
-        let lacks_survivor = reports.iter().any(|report| report.survivors.is_empty());
-        if Exemption::NoSurvivingCopy.applies(lacks_survivor) {
+        let lacks_copy = |report: &PartitionReport| {
+            report.survivors.is_empty()
+                || (self.has_missed_relocation(report)
+                    && lost.iter().any(|key| self.is_in_partition(key, report)))
+        };
+        if Exemption::NoSurvivingCopy.applies(reports.iter().any(lacks_copy)) {
             return Ok(());
         }
         let is_truncated = |report: &PartitionReport| {

@@ -157,7 +157,8 @@ impl Recoveries {
         }
         stage.counters.add("recovered-transaction-in-doubt", salvaged.transactions.len() as u64);
         let calm_until_ns = self.isolated.map_or(client.now_ns, |(_, since_ns)| since_ns);
-        let outcome = Outcome::new(&salvaged, checkpointed, calm_until_ns, &self.writes, stage);
+        let cut_off = self.isolated.map(|(node, _)| node);
+        let outcome = Outcome::new(&salvaged, checkpointed, calm_until_ns, cut_off, &self.writes, stage);
         let archive = Archive::of_survivors(salvaged).map_err(|failure| failed(failure.text))?;
         outcome.check(&archive.snapshot()?)?;
         stage.counters.add("recovered-write-checked", self.writes.len() as u64);
