@@ -81,6 +81,25 @@ def test_a_copy_from_another_host_supplies_newer_data(cluster):
     assert [stale("GET", "g:new"), stale("GET", "new")] == [b"1", b"1"]
 
 
+def test_a_copy_of_a_removed_node_does_not_bring_back_deleted_gossip_keys(cluster):
+    survivor, lost, removed = cluster.nodes
+    assert survivor("KEYSPACE", "CREATE", "g", "REPLICATION", "gossip", "PARTITIONS", 1) == "OK"
+    assert removed("SET", "g:deleted", 1) == "OK"
+    wait_for(lambda: survivor("GET", "g:deleted") == b"1")
+    removed.stop()
+    wait_for(lambda: survivor("SET", "elected", 1) == "OK")
+    wait_for(lambda: survivor.cli("node", "remove", "3", check=False).returncode == 0)
+    assert [survivor("DEL", "g:deleted"), survivor("SET", "g:kept", 1)] == [1, "OK"]
+    # The second view lacks the node, and the third forgets its write.
+    wait_for(lambda: "gossip view 3" in survivor.log() + lost.log())
+    wait_for(lambda: survivor.cli("verify", check=False).returncode == 0)
+    survivor.stop()
+    lost.kill()
+    recover("--dir", survivor.data, "--from", removed.data, "--force")
+    survivor.start().wait_ready()
+    assert [survivor("GET", "g:deleted"), survivor("GET", "g:kept")] == [None, b"1"]
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

@@ -7,6 +7,7 @@ use keypact_features::BestCopies;
 #[doc(hidden)]
 pub use keypact_features::{DRAINED, READERS_TABLE};
 pub use keypact_features::{FORMAT, KeyspaceSummary, Loss, PartitionReport, Salvaged, TransactionReport};
+use keypact_replica::HandoverState;
 
 use crate::Node;
 
@@ -30,6 +31,7 @@ impl Salvage {
                 id,
                 replica.core.generation(),
                 replica.core.adapter.convergent_store(),
+                replica.core.handover_state().map(HandoverState::forgotten).unwrap_or_default(),
             );
             let Some(tail) = replica.core.adapter.tail() else { continue };
             let last = (tail.last().term, tail.last().index);

@@ -28,6 +28,13 @@ pub struct Delta {
 }
 
 impl Delta {
+    /// Counts the events as applied, and removes whatever they wrote.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn burying(events: DotContext) -> Delta {
+        Delta { removed: events.clone(), events, items: Vec::new() }
+    }
+
     /// Its events and removals. Only an injected bug applies them alone.
     #[doc(hidden)]
     #[must_use]

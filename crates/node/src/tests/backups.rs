@@ -11,6 +11,7 @@ use keypact_shared::wire::Frame;
 use super::cluster::Cluster;
 use super::deadlines::cluster;
 use crate::NodeInput;
+use crate::backup::Salvage;
 
 /// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
 fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {
@@ -92,6 +93,45 @@ fn a_backup_does_not_wait_for_gossip_writes_that_the_group_has_forgotten() {
         assert!((0..100).any(|_| cluster.call(staying, session, "BACKUP READ") == Value::Null));
     }
     cluster.until(|cluster| cluster.nodes[&1].catalog().group(group).is_some_and(|it| !it.is_moving()));
+}
+
+/// A backup makes the move keep the old replica, which has left the group before the key is deleted.
+#[test]
+fn a_recovery_does_not_bring_back_gossip_writes_that_the_group_has_forgotten() {
+    let mut cluster = cluster(3, &["g REPLICATION gossip PARTITIONING hash PARTITIONS 1 REPLICAS 2"]);
+    cluster.advance(1_000);
+    let group = cluster.group_of("g:k");
+    let placements = &cluster.nodes[&1].catalog().group(group).expect("it exists").replicas;
+    let (leaving, staying) = (placements[0].node.0, placements[1].node.0);
+    let joining = 6 - leaving - staying;
+    assert_eq!(cluster.call(leaving, 1, "SET g:k old"), Value::ok());
+    let retired = writers(&cluster, leaving, group)[0];
+    cluster.until(|cluster| writers(cluster, staying, group).contains(&retired));
+    assert_eq!(cluster.call(staying, 1, "SET g:kept 1"), Value::ok());
+    cluster.until(|cluster| writers(cluster, leaving, group).len() == 2);
+
+    let begun = cluster.call(staying, 2, &format!("BACKUP BEGIN {FORMAT}"));
+    assert!(matches!(begun, Value::Array(_)), "{begun:?}");
+    assert_eq!(cluster.call(1, 1, &format!("KEYSPACE MOVE g 0 {leaving} {joining}")), Value::ok());
+    cluster.until(|cluster| {
+        let replica = cluster.nodes[&staying].plane.groups.get(group).expect("it stays");
+        replica.core.adapter.peers().iter().all(|peer| peer.node.0 != leaving)
+    });
+    cluster.crash(leaving, true);
+    assert_eq!(cluster.call(staying, 1, "DEL g:k"), Value::Integer(1));
+    cluster.until(|cluster| !writers(cluster, staying, group).contains(&retired));
+    cluster.advance(1_000);
+    cluster.crash(staying, true);
+
+    for (survivors, keys) in [(vec![leaving], 2), (vec![leaving, staying], 1), (vec![staying, leaving], 1)] {
+        let mut salvage = Salvage::default();
+        for node in &survivors {
+            salvage.add(cluster.recover(*node).expect("the node can read its files"));
+        }
+        let salvaged = salvage.finish(cluster.wall_ms).expect("the nodes have a catalog");
+        let report = salvaged.partitions.iter().find(|report| report.keyspace == "g");
+        assert_eq!(report.map(|report| report.keys), Some(keys), "{survivors:?}");
+    }
 }
 
 /// The node returns without the marker, and comes to lead the partition before it hears from the catalog.

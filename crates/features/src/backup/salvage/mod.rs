@@ -15,6 +15,7 @@ use keypact_catalog::{
     CATALOG, Catalog, Change, Durability, EntryId, Feature, GroupDescriptor, Member, PlacementState,
     Refusals, Replication, Update,
 };
+use keypact_crdt::clock::DotContext;
 use keypact_data::backup::put_database;
 use keypact_data::internal::spill::catch_damage;
 use keypact_data::{Command, Partition, Place, convergent};
@@ -126,18 +127,21 @@ impl BestCopies {
         self.catalog.adopt(catalog);
     }
 
-    /// Records a surviving replica, and merges its data if it is a gossip replica.
+    /// Records a surviving replica, and merges its data if it is a gossip replica. A replica that has left the group may still
+    /// hold what the `forgotten` events wrote, and the version of this one no longer shows that it was removed.
     pub fn add_replica(
         &mut self,
         group: GroupId,
         node: NodeId,
         generation: Incarnation,
         store: Option<&convergent::Store>,
+        forgotten: DotContext,
     ) {
         self.replicas.insert((group, node, generation));
         if let Some(store) = store {
             let merged = self.stores.entry(group).or_insert_with(|| store.clone());
             merged.apply(&store.repair_part(merged.version(), None, usize::MAX).0);
+            merged.apply(&convergent::Delta::burying(forgotten));
         }
     }
 

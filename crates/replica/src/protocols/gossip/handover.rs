@@ -29,6 +29,17 @@ impl HandoverState<'_> {
         self.adapter.host.protocol().has_seen(events)
     }
 
+    /// The events that it has applied, and that its version no longer lists. All that they wrote has been replaced or deleted.
+    pub fn forgotten(self) -> DotContext {
+        let protocol = self.adapter.host.protocol();
+        // A replica that does not serve may lack what has replaced them.
+        if !protocol.serves() {
+            return DotContext::new();
+        }
+        let events: DotContext = protocol.view().forgets.iter().map(|forget| forget.events).collect();
+        events.difference(protocol.version())
+    }
+
     pub fn peer_has(self, peer: NodeId, events: &DotContext) -> bool {
         self.adapter.host.protocol().peer_version(peer).is_some_and(|version| version.contains_all(events))
     }
