@@ -115,3 +115,15 @@ def test_a_client_that_leaves_releases_its_snapshot(node, tmp_path):
         wait_for(begins, "a transfer to begin")
     wait_for(lambda: download(node, tmp_path / "a.rdb").returncode == 0)
     assert (tmp_path / "a.rdb").stat().st_size > 30_000_000
+
+
+def test_a_pause_spares_a_transfer_that_has_begun(node):
+    with node.connect() as connection:
+        # More than the buffers between the node and the client take.
+        run(connection, *(("SET", key, os.urandom(1_000_000)) for key in range(30)))
+        assert connection("REPLCONF", "capa", "eof", "rdb-only", 1) == "OK"
+        connection.send("SYNC")
+        delimiter = connection.input.readline().removeprefix(b"$EOF:").strip()
+        assert node("CLIENT", "PAUSE", 600_000, "ALL") == "OK"
+        file = connection.input.read()
+    assert len(file) > 30_000_000 and file[-40:] == delimiter

@@ -27,6 +27,8 @@ impl Pause {
             // Operators can always inspect the node and end the pause.
             "keypact" | "auth" | "client|unpause" => false,
             _ if connection.profile.sentinel.is_some() => false,
+            // `SYNC` stays the held command until its file is sent, but it has begun before the pause.
+            _ if connection.rdb_transfer.is_some() => false,
             _ if self.is_total => true,
             "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
             _ => may_write(command, node),
