@@ -256,3 +256,16 @@ def test_info_counts_the_connections_own_writes_at_every_node(cluster, replicati
                 client.send("SET", keys, 1)
                 client.send("INFO", "keyspace")
                 assert client.read() == "OK" and b"db1:keys=%d," % keys in client.read()
+
+
+def test_info_does_not_reuse_the_counts_of_a_refused_info(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    with follower.connect() as client, follower.connect() as observer:
+        for keys in range(1, 4):
+            assert client("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+            assert client("INFO", "keyspace").startswith("ERR Can't execute 'info'")
+            # Any count that the refused command has begun is over before this one.
+            observer("INFO", "keyspace")
+            assert client("UNSUBSCRIBE") == [b"unsubscribe", b"news", 0]
+            assert leader("SET", keys, 1) == "OK"
+            assert b"db0:keys=%d," % keys in client("INFO", "keyspace")

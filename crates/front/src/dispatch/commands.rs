@@ -286,7 +286,6 @@ impl Front {
         let spec = command.spec();
         let class = self.classes.of(&command);
         let pause = self.host.world.clients.pause;
-        let awaits_cluster = class == Class::Server && self.awaits_cluster(id, &command);
         let connection = self.host.world.clients.current(id);
         if class == Class::Sync && connection.rdb_transfer.is_some() {
             return self.transfer_rdb(id, command);
@@ -296,6 +295,9 @@ impl Front {
             self.host.world.clients.statistics.count_rejection(spec.id);
             return self.reject(id, error, class == Class::Select);
         }
+        // This begins a wait, so it follows the refusal. Otherwise a later command would take that wait for its own.
+        let awaits_cluster = class == Class::Server && self.awaits_cluster(id, &command);
+        let connection = self.host.world.clients.current(id);
         let is_barrier =
             matches!(class, Class::Server | Class::Select | Class::Subscription | Class::Reset | Class::Sync);
         if (is_barrier && connection.in_flight() > 0)
