@@ -1,6 +1,7 @@
 """What scripts and tools call: saves, WAITAOF, SHUTDOWN, MEMORY, COMMANDLOG, and CLIENT across nodes. Valkey is the control."""
 
 import shlex
+import socket
 import subprocess
 import time
 
@@ -269,3 +270,15 @@ def test_info_does_not_reuse_the_counts_of_a_refused_info(cluster):
             assert client("UNSUBSCRIBE") == [b"unsubscribe", b"news", 0]
             assert leader("SET", keys, 1) == "OK"
             assert b"db0:keys=%d," % keys in client("INFO", "keyspace")
+
+
+def test_the_info_of_a_half_closed_connection_waits_without_spinning(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    with follower.connect() as client, follower.client() as observer:
+        before = observer.info("stats")["eventloop_cycles"]
+        # The follower waits for the leader's counts in vain.
+        leader.pause()
+        client.send("INFO", "keyspace")
+        client.socket.shutdown(socket.SHUT_WR)
+        assert client.read().startswith(b"# Keyspace") and client.input.read() == b""
+        assert observer.info("stats")["eventloop_cycles"] - before < 2000

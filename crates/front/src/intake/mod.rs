@@ -197,8 +197,12 @@ pub(super) fn after_dispatch(host: &mut Host, id: SessionId) {
     }
     let reads_on = connection.is_readable && connection.wants_input();
     if connection.phase != Phase::Open || connection.is_at_eof {
+        // Writing would schedule a held command again, in every batch. Whatever it waits for schedules it in time.
+        let holds_command = connection.held.is_some() && connection.phase != Phase::Closing;
         cancel_wait(host, id);
-        host.world.clients.touch(id);
+        if !holds_command {
+            host.world.clients.touch(id);
+        }
     }
     if reads_on {
         host.world.clients.schedule(id);
