@@ -378,3 +378,14 @@ def test_a_waiter_at_a_core_without_the_partition_follows_its_leader(make_servic
         second.lead()
         assert ask_core(second, 1, "RPUSH", "queue", "job") == 1
         assert waiter.read() == [b"queue", b"job"]
+
+
+def test_a_pause_of_writes_does_not_prolong_the_total_pause_that_it_has_waited_for(make_services):
+    [service] = make_services(1, cores=2).nodes
+    with at_core(service, 1) as first, at_core(service, 2) as second:
+        # The total pause ends a little later at the second core, and the next one races with that end.
+        for _ in range(50):
+            assert first("CLIENT", "PAUSE", 20, "ALL") == "OK"
+            assert first("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
+            assert info(second)["paused_actions"] == "write"
+            assert first("CLIENT", "UNPAUSE") == "OK"

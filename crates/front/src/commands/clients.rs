@@ -87,7 +87,7 @@ pub(super) fn label(what: &str, text: &[u8]) -> Result<Bytes, ErrorReply> {
     Ok(Bytes::copy_from_slice(text))
 }
 
-pub(crate) fn pause(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
+pub(crate) fn pause(host: &mut Host, command: &Command, is_from_sibling: bool) -> Result<(), ErrorReply> {
     let is_total = match (keyword(command, 3).as_str(), command.arguments().len()) {
         (_, 3) | ("all", 4) => true,
         ("write", 4) => false,
@@ -98,6 +98,11 @@ pub(crate) fn pause(host: &mut Host, command: &Command) -> Result<(), ErrorReply
         .ok_or(ErrorReply::fixed("ERR", "timeout is not an integer or out of range"))?;
     let ms = u64::try_from(ms).map_err(|_| ErrorReply::err("timeout is negative"))?;
     let until_ns = host.context.now_ns.saturating_add(ms.saturating_mul(1_000_000));
-    host.world.clients.pause(Pause { until_ns, is_total });
+    let pause = Pause { until_ns, is_total };
+    if is_from_sibling {
+        host.world.clients.repeat_pause(pause);
+    } else {
+        host.world.clients.pause(pause);
+    }
     Ok(())
 }

@@ -55,6 +55,8 @@ pub struct Clients {
     pub(crate) garbage: Garbage,
     pub(crate) monitors: Vec<Monitor>,
     pub(crate) pause: Option<Pause>,
+    /// A pause of writes that takes over when a total one ends.
+    next_pause: Option<Pause>,
     /// The connections whose held command waits for a lease on the catalog, and since when.
     pub(crate) awaiting_catalog: SortedMap<SessionId, u64>,
     pub(crate) in_flight_bytes: usize,
@@ -119,6 +121,7 @@ impl Clients {
             garbage: Garbage::new(),
             monitors: Vec::new(),
             pause: None,
+            next_pause: None,
             awaiting_catalog: SortedMap::new(),
             in_flight_bytes: 0,
             usage: Usage::default(),
@@ -432,7 +435,24 @@ impl Clients {
     }
 
     pub(crate) fn pause(&mut self, pause: Pause) {
-        self.pause = Some(pause.merge(self.pause));
+        self.pause = Some(pause.merge(self.pause).merge(self.next_pause.take()));
+    }
+
+    /// Takes another core's pause. A total one ends a little earlier there, so a pause of writes that has waited for that end may still
+    /// meet it here, and must not prolong it.
+    pub(crate) fn repeat_pause(&mut self, pause: Pause) {
+        if !pause.is_total && self.pause.is_some_and(|current| current.is_total) {
+            self.next_pause = Some(pause.merge(self.next_pause));
+        } else {
+            self.pause(pause);
+        }
+    }
+
+    /// Ends the pause because its time is over.
+    pub(crate) fn expire_pause(&mut self, now_ns: u64) {
+        let next = self.next_pause.filter(|next| next.until_ns > now_ns);
+        self.unpause();
+        self.pause = next;
     }
 
     pub(crate) fn paused_until_ns(&self) -> Option<u64> {
@@ -440,6 +460,7 @@ impl Clients {
     }
 
     pub(crate) fn unpause(&mut self) {
+        self.next_pause = None;
         if self.pause.take().is_some() {
             for id in self.ids() {
                 self.schedule(id);

@@ -35,9 +35,9 @@ use crate::text::{Reply, argument, copy, integer, keyword, unsupported, verbatim
 use crate::users::viewer::Nobody;
 
 /// Runs a command that each core of a service repeats. The assignments of `CONFIG SET` travel ahead of it, so there it only confirms them.
-fn run_repeated(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
+fn run_repeated(host: &mut Host, command: &Command, is_from_sibling: bool) -> Result<(), ErrorReply> {
     match command.spec().name {
-        "client|pause" => clients::pause(host, command)?,
+        "client|pause" => clients::pause(host, command, is_from_sibling)?,
         "client|unpause" => host.world.clients.unpause(),
         "config|resetstat" => reset_statistics(host),
         _ => {}
@@ -165,7 +165,7 @@ impl Front {
     fn execute_repeated(&mut self, command: &Command) -> Result<Outcome, ErrorReply> {
         match command.spec().name {
             "config|resetstat" => self.reset_host_statistics(),
-            _ => run_repeated(&mut self.host, command)?,
+            _ => run_repeated(&mut self.host, command, false)?,
         }
         Ok(repeat_at_siblings(&self.host, command))
     }
@@ -310,7 +310,7 @@ impl Front {
     fn run_for_peer(&mut self, command: &Command) -> Tally {
         if !Request::covers(command) {
             // The sender has checked it.
-            let _ = run_repeated(&mut self.host, command);
+            let _ = run_repeated(&mut self.host, command, true);
             return Tally::default();
         }
         match Request::parse(&self.access.users, command) {

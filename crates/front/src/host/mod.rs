@@ -62,7 +62,7 @@ impl Host {
         let clients = &mut self.world.clients;
         clients.now_ns = self.context.now_ns;
         if clients.paused_until_ns().is_some_and(|until_ns| until_ns <= self.context.now_ns) {
-            clients.unpause();
+            clients.expire_pause(self.context.now_ns);
         }
     }
 }
