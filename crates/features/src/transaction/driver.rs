@@ -33,7 +33,8 @@ const FAILURES_MAX: u16 = 5;
 /// Waiting for a relocation's fence extends the deadline for this long, like that of a held command.
 const FENCE_PATIENCE_NS: u64 = 10_000 * MS;
 
-/// Creating or electing the coordinator logs up to twice as many records in turn as the transaction itself.
+/// Work with the coordinator logs up to twice as many records in turn as the rest of a transaction. That includes its creation, its
+/// election and the first records of its term.
 const COORDINATOR_PATIENCE_FACTOR: u64 = 3;
 /// Usually only the evaluation shows that a transaction needs a coordinator. One that takes this long to get there does not wait for that.
 const SLOW_LOCKING_NS: u64 = 1_000 * MS;
@@ -339,7 +340,8 @@ impl Driver {
 
     /// A transaction logs several records in turn. Slow disks may need until this time for them, which counts as progress.
     fn synced_ns(&self, cx: &Services<'_>) -> u64 {
-        let factor = if self.needs_coordinator { COORDINATOR_PATIENCE_FACTOR } else { 1 };
+        let is_committing = matches!(&self.state, DriverPhase::Locked(attempt) if attempt.is_committing());
+        let factor = if self.needs_coordinator || is_committing { COORDINATOR_PATIENCE_FACTOR } else { 1 };
         let patience_ms = (factor * cx.peers().delays.patience_ms()).min(2 * cx.options().command_timeout_ms);
         self.arrived_ns + patience_ms * MS
     }

@@ -228,6 +228,30 @@ fn the_first_transaction_does_not_wait_for_the_preferred_leader_of_its_coordinat
     assert_eq!(cluster.told(asked), "+OK");
 }
 
+/// The coordinator exists already, so only the commit itself can extend the deadline beyond that for the locks.
+#[test]
+fn a_transaction_that_gets_its_locks_late_on_slow_disks_still_learns_its_outcome() {
+    let (cluster, group) = cluster_with(3, "raft", |options| options.command_timeout_ms = 10_000);
+    let mut slow =
+        SlowCluster { cluster, group, slow: vec![1, 2, 3], sync_ms: 800, running: BTreeMap::new() };
+    let other = slow.leadership().1 % 3 + 1;
+    assert_eq!(slow.call(other, "MSET k:a 1 b 1"), "+OK");
+    slow.cluster.loses = Box::new(move |from, _, frame| {
+        from == other && matches!(frame.0, Frame::Module { module: Module::Transactions, .. })
+    });
+    let asked_ns = slow.cluster.now_ns;
+    let asked = slow.cluster.ask(other, 2, "MSET k:a 2 b 2");
+    while slow.cluster.answer(asked).is_none() {
+        assert!(slow.cluster.now_ns < asked_ns + 30_000 * MS, "it has taken over three timeouts");
+        if slow.cluster.now_ns >= asked_ns + 13_000 * MS {
+            slow.cluster.loses = Box::new(|_, _, _| false);
+        }
+        // Idle disks would soon count as fast again.
+        assert_eq!(slow.call(other, "SET c 1"), "+OK");
+    }
+    assert_eq!(slow.cluster.told(asked), "+OK");
+}
+
 #[test]
 fn slow_disks_extend_the_retries_of_a_transaction_that_meets_a_full_log() {
     let (mut cluster, group) = cluster_with(3, "raft", |options| {
