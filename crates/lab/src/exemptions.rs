@@ -145,6 +145,8 @@ exemptions! {
         "| Any other value | Redis 7.0 and later, and Valkey |";
     RepeatedByScan, "repeated-by-scan", "reference/commands.md",
         "a scan may repeat some if their [keyspace changes](../operate/changing-keyspaces.md) meanwhile";
+    RepeatedAccessFigure, "repeated-access-figure", "build/transactions.md",
+        "Each replica stores its own number for `OBJECT IDLETIME` and `OBJECT FREQ`, so a repeat can return another one.";
     WatchedKeyMoved, "watched-key-moved", "build/transactions.md",
         "`EXEC` also aborts if `WATCH` returned an error, a [keyspace change](../operate/changing-keyspaces.md) paused or moved a watched key";
 

@@ -11,6 +11,7 @@ use super::forms::Case;
 use super::keys::{Key, KeyState};
 use super::ways::Way;
 use crate::clients::require;
+use crate::exemptions::Exemption;
 use crate::node::disk::WALL_START_MS;
 
 /// Every duration in the forms is a multiple of this, and a seed takes less than half of it.
@@ -118,6 +119,18 @@ impl Execution {
             parts.sort();
         }
         if is_array { format!("[{}]", parts.join(", ")) } else { format!("{{{}}}", parts.join(", ")) }
+    }
+
+    /// Checks the replies to a repeat under the same token.
+    pub(super) fn check_repeat(&self, replies: &[Value]) -> Result<(), Violation> {
+        // A script runs once, at the leader, and all replicas store its reply.
+        let asks_replica =
+            matches!(self.case.name, "object|idletime" | "object|freq") && self.way.call.is_none();
+        let shapes = |replies: &[Value]| Vec::from_iter(replies.iter().map(|it| self.describe(it, false)));
+        let holds = replies == self.replies
+            || Exemption::RepeatedAccessFigure
+                .applies(asks_replica && shapes(replies) == shapes(&self.replies));
+        self.require(holds, "once-is-once", || format!("a repeat got {replies:?}"))
     }
 
     /// Compares it with the plain execution of the same case.

@@ -306,9 +306,7 @@ impl Tester {
     async fn check_again(&self, execution: &Execution) -> Result<(), Stop> {
         if execution.way.token.is_some() {
             let replies = self.actor.call(execution.way.commands(&execution.case, &execution.keys)).await?;
-            execution.require(replies == execution.replies, "once-is-once", || {
-                format!("a repeat got {replies:?}")
-            })?;
+            execution.check_repeat(&replies)?;
             self.count("command-repeated", true);
         }
         let states = read_states(&self.observer, &execution.keys).await?;
