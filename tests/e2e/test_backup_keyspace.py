@@ -4,6 +4,7 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from followed_backup import following, moment
 from harness import Error, wait_for
 from sample_data import KEYSPACES, contents, fill, policies, run
@@ -47,6 +48,22 @@ def test_default_leaves_a_prefix_to_its_new_keyspace(node, tmp_path):
         run(c, "FLUSHALL", "KEYSPACE CREATE cart", "SET cart:1 new")
         assert "1 key was left out" in node.cli("restore", tmp_path, "--keyspace", "default").stderr
         assert run(c, "MGET plain cart:1") == [[b"old", b"new"]]
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+def test_a_keyspace_above_its_memory_limit_is_restored(node, tmp_path, replication):
+    with node.connect() as c:
+        run(c, f"KEYSPACE CREATE cart REPLICATION {replication}", *(f"SET cart:{n} {n:01000}" for n in range(2000)))
+        run(c, "KEYSPACE ALTER cart MAXMEMORY 1mb EVICTION noeviction")
+
+        def is_full():
+            return c("SET", "cart:0", "new").startswith("OOM")
+
+        wait_for(is_full, "the limit to apply")
+        node.cli("backup", tmp_path)
+        node.cli("restore", tmp_path, "--keyspace", "cart", "--replace")
+        assert c("DBSIZE") == 2000
+        wait_for(is_full, "the limit to apply again")
 
 
 def test_a_keyspace_goes_back_in_time_while_the_others_serve(cluster, tmp_path):

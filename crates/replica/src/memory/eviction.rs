@@ -207,6 +207,15 @@ impl Evictions {
         shared.limits.refuse(self.limited, || self.evicts(shared))
     }
 
+    /// Whether its keyspace is being restored, and the node's limit leaves room for that.
+    ///
+    /// The keyspace's own limit must not stop the restore: the last write that it admits exceeds it, so a full keyspace would not fit again.
+    pub(crate) fn has_room_for_restore(&self, shared: &Shared) -> bool {
+        self.limited.is_some()
+            && self.limited == shared.catalog.routes().restoring().keyspace
+            && !shared.limits.node().refuses(|| self.evicts(shared))
+    }
+
     /// Tells the partition of a disk keyspace how far its pending entries, consumers and field deadlines may grow.
     ///
     /// A keyspace's own limit does not count here, because the node's memory is not at stake, and a full queue must drain.

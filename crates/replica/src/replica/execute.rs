@@ -166,6 +166,9 @@ impl Replica {
     #[cold]
     fn needs_memory(&mut self, write: &Command, env: &Env<'_>) -> bool {
         self.evictions.limit_bookkeeping(&mut self.core, env.shared);
+        if self.evictions.has_room_for_restore(env.shared) {
+            return false;
+        }
         let wall_ms = self.core.context(env.context).wall_ms;
         let exceeds = |partition: &Partition| partition.storage().exceeds_bookkeeping(write, wall_ms);
         let is_repeat = |partition: &Partition| partition.is_repeat(write, wall_ms);
