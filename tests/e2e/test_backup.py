@@ -99,6 +99,33 @@ def test_a_restore_without_the_permission_says_that_nothing_was_restored(node, t
     assert "--abort" not in done.stderr
 
 
+@pytest.mark.parametrize("lacking", ["swapdb", "keyspace|create", "keyspace|alter", "keyspace|drop"])
+def test_a_restore_that_lacks_a_later_command_changes_nothing(node, tmp_path, lacking):
+    login = ("--user", "ada", "--password", "secret")
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE cart", "SET cart:1 v", "SWAPDB 0 1")
+        node.cli("backup", tmp_path)
+        run(c, "FLUSHALL", "SWAPDB 0 1", "KEYSPACE ALTER cart MAXMEMORY 1gb")
+        run(c, f"ACL SETUSER ada on >secret +backup +keyspace +swapdb -{lacking}")
+        before = policies(node)
+        done = node.cli("restore", tmp_path, *login, check=False)
+        assert done.returncode == 2 and f"'{lacking}'" in done.stderr, done.stderr
+        assert (c("DBSIZE"), policies(node)) == (0, before) and "Nothing was restored" in done.stderr
+        run(c, f"ACL SETUSER ada +{lacking}")
+        node.cli("restore", tmp_path, *login)
+        assert run(c, "SELECT 1", "GET cart:1") == ["OK", b"v"]
+
+
+def test_a_restore_that_needs_a_swap_changes_nothing_with_local_scans(node, tmp_path):
+    with node.connect() as c:
+        run(c, "SET key v", "SWAPDB 0 1")
+        node.cli("backup", tmp_path)
+        run(c, "FLUSHALL", "SWAPDB 0 1", "CONFIG SET keypact-local-scans yes")
+        done = node.cli("restore", tmp_path, check=False)
+        assert done.returncode == 2 and "SWAPDB is not allowed" in done.stderr, done.stderr
+        assert c("DBSIZE") == 0 and "Nothing was restored" in done.stderr
+
+
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tmp_path, replication):
     cluster = make_cluster(init=("--replication", replication, "--partitions", "2"))

@@ -45,7 +45,8 @@ impl Load<'_> {
                 Some(name) => Plan::for_keyspace(saved, name, &info, self.regions)?,
                 None => Plan::new(saved, &info, self.regions)?,
             };
-            let result = match self.begin(session) {
+            let checked = if attempt == 1 { check_commands(session, &plan) } else { Ok(()) };
+            let result = match checked.and_then(|()| self.begin(session)) {
                 Ok(()) => self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)),
                 Err(error) if attempt == 1 && is_refused_outright(&error) => {
                     return Err(Failure::cannot(format!("{error}\nNothing was restored.")));
@@ -123,6 +124,36 @@ impl Load<'_> {
         session.call(&[b"BACKUP", b"FINISH"])?;
         Ok(tally)
     }
+}
+
+/// Fails if the node would refuse a kind of command that the plan needs, since the cluster would then stay closed.
+///
+/// A node checks permissions before arguments, so each kind is sent once with an argument that makes it fail without an effect.
+fn check_commands(session: &mut Session, plan: &Plan) -> Result<(), Error> {
+    let mut probes: Vec<Vec<&[u8]>> = Vec::new();
+    for command in plan.before_loading.iter().chain(&plan.after_loading) {
+        let (kind, subject) = (command[0].as_slice(), command[1].as_slice());
+        let mut probe = vec![kind, subject, b"-1".as_slice()];
+        if kind != b"SWAPDB" {
+            probe.insert(0, b"KEYSPACE".as_slice());
+        }
+        if !probes.iter().any(|earlier| earlier[..2] == probe[..2]) {
+            probes.push(probe);
+        }
+    }
+    if plan.awaits_moves {
+        probes.push(vec![b"KEYSPACE".as_slice(), b"MOVES".as_slice()]);
+    }
+    for probe in probes {
+        match session.call(&probe) {
+            // A node with `local_scans` swaps no databases.
+            Err(Error::Refused(reply))
+                if reply.code != "NOPERM" && !reply.message.starts_with("SWAPDB is not allowed") => {}
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Whether `BACKUP RESTORE` has certainly begun nothing, for a reason that [`Load::explain`] has no words of its own for.
