@@ -151,3 +151,24 @@ def test_a_sender_that_never_finishes_does_not_keep_its_turn(make_cluster):
             is_done.set()
         assert set(replies.result()) == {0}
     assert info(node, "evicted_clients") == 1
+
+
+def test_a_paused_transaction_keeps_no_memory_from_readers(small_node):
+    value = bytes(10 * MIB)
+    with small_node.connect(timeout=10) as reader, small_node.connect() as writer:
+        # The node learns the size of the reply.
+        assert reader("SET", "large", value) == "OK" and reader("GET", "large") == value
+        writer_id = writer("CLIENT", "ID")
+        assert writer("MULTI") == "OK" and writer("INCR", "count") == "QUEUED"
+        assert [writer("GET", "large") for _ in range(5)] == ["QUEUED"] * 5
+        with ExitStack() as stack:
+            # These leave too little for the transaction's replies, so it gets their memory only during the pause.
+            for holder in (stack.enter_context(small_node.connect()) for _ in range(9)):
+                assert holder("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", b"p" + value) == "OK"
+            writer.send("EXEC")
+            wait_for(lambda: b"cmd=exec" in reader("CLIENT", "LIST", "ID", writer_id), "EXEC to wait")
+            assert reader("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
+        assert reader("GET", "large") == value
+        assert reader("GET", "count") is None
+        assert reader("CLIENT", "UNPAUSE") == "OK"
+        assert writer.read() == [1, *[value] * 5]

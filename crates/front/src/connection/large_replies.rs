@@ -51,6 +51,14 @@ impl Connection {
     pub(super) fn has_reservation(&self) -> bool {
         self.reservations.granted.back().is_some_and(|(seq, _)| *seq == self.next_seq())
     }
+
+    /// Gives that memory back. The command asks again when it is dispatched next.
+    #[cold]
+    pub(crate) fn cancel_reservation(&mut self) {
+        if self.has_reservation() {
+            self.reservations.granted.pop_back();
+        }
+    }
 }
 
 /// The last large reply to a command.

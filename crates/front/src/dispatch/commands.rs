@@ -304,6 +304,8 @@ impl Front {
             || awaits_cluster
             || pause.is_some_and(|pause| pause.holds(connection, &command, &self.host.node))
         {
+            // A pause may have begun while it waited for memory, which other clients' reads need meanwhile.
+            connection.cancel_reservation();
             connection.held = Some(command);
             return;
         }
