@@ -1,5 +1,6 @@
 """Large writes and replies keep every node within 1.5 x maxmemory + 256 MiB, under a real limit of that size."""
 
+import re
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -112,6 +113,22 @@ def test_a_stalled_writer_does_not_keep_its_turn(make_cluster):
         stalled.socket.sendall(encode("SET", "first", bytes(60 * MIB))[: 30 * MIB])
         assert node("SET", "second", bytes(3 * MIB)) == "OK"
         assert info(node, "stats")["evicted_clients"] == "1"
+
+
+def test_a_paused_writer_takes_no_turn(make_cluster):
+    paused, other, _ = make_cluster(maxmemory="64mb", client_stall_ms=2000, election_timeout_ms=1500, **PATIENT).nodes
+    assert paused("CLIENT", "PAUSE", 600_000, "WRITE") == "OK"
+    request = encode("HSET", "first", "field", bytes(20 * MIB))
+    with paused.connect() as writer, ThreadPoolExecutor(1) as pool:
+        writer_id = writer("CLIENT", "ID")
+        sent = pool.submit(writer.socket.sendall, request)
+        wait_for(lambda: re.search(rb"tot-net-in=\d{4}", paused("CLIENT", "LIST", "ID", writer_id)), "the write")
+        assert other("SET", "second", bytes(20 * MIB)) == "OK"
+        assert info(paused, "stats")["evicted_clients"] == "0"
+        assert other("EXISTS", "first") == 0
+        assert paused("CLIENT", "UNPAUSE") == "OK"
+        sent.result()
+        assert writer.read() == 1
 
 
 @pytest.mark.parametrize(

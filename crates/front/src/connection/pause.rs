@@ -1,6 +1,6 @@
 //! `CLIENT PAUSE`.
 
-use keypact_data::Command;
+use keypact_data::{Command, table};
 use keypact_node::Node;
 
 use super::Connection;
@@ -33,5 +33,12 @@ impl Pause {
             "exec" => connection.transaction.as_ref().is_some_and(|transaction| transaction.has_writes),
             _ => may_write(command, node),
         }
+    }
+
+    /// Whether it is certain to hold the large write that is arriving. Only the name is known, and a script may turn out to only read.
+    pub(crate) fn will_hold(self, connection: &Connection) -> bool {
+        let Some((name, _)) = connection.input.announced() else { return false };
+        connection.profile.sentinel.is_none()
+            && (self.is_total || table::find(name).is_some_and(|spec| spec.is_write()))
     }
 }

@@ -482,6 +482,11 @@ impl Clients {
         pause.holds(connection, command, node)
     }
 
+    /// Whether it will hold the large write that the connection is sending.
+    pub(crate) fn will_pause(&self, connection: &Connection) -> bool {
+        self.pause.is_some_and(|pause| pause.will_hold(connection))
+    }
+
     /// Whether the connection is scheduled again when a pause or a wait for the catalog ends, and need not be before.
     pub(crate) fn is_held_back(&self, connection: &Connection, node: &Node) -> bool {
         self.is_paused(connection, node) || self.awaiting_catalog.contains_key(&connection.id)

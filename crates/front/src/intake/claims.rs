@@ -163,13 +163,15 @@ impl Claims {
     /// Decides whether more of a connection's large command is read.
     pub(super) fn admit(&mut self, host: &mut Host, id: SessionId) -> Admission {
         let clients = &mut host.world.clients;
+        let pause = clients.pause;
         let Some(connection) = clients.get_mut(id) else { return Admission::Unclaimed };
         let Some((name, length)) = connection.input.announced() else { return Admission::Unclaimed };
         if length < OFFLOAD_BYTES || !takes_large_values(name) {
             return Admission::Unclaimed;
         }
         let copies = copies(name, connection, &host.node);
-        let admission = self.request(connection, length, copies, &host.node, host.context.now_ns);
+        let is_paused = pause.is_some_and(|pause| pause.will_hold(connection));
+        let admission = self.request(connection, length, copies, is_paused, &host.node, host.context.now_ns);
         if matches!(admission, Admission::Granted(_)) {
             connection.pause_above_bytes = None;
             connection.paused_since_ns = None;
@@ -275,6 +277,7 @@ impl Claims {
         connection: &Connection,
         length: usize,
         copies: u64,
+        is_paused: bool,
         node: &Node,
         now_ns: u64,
     ) -> Admission {
@@ -292,6 +295,12 @@ impl Claims {
         let is_huge = total > ENTRY_BYTES;
         if is_huge && bytes > limit_bytes {
             return Admission::Refused(too_large(total, limit_bytes / copies));
+        }
+        // It would keep its turn for the whole pause, so it waits without one. The end of the pause schedules it.
+        let has_begun =
+            self.own.get(&ticket).is_some_and(|claim| claim.is_huge && claim.granted_ns.is_some());
+        if is_huge && is_paused && !has_begun {
+            return Admission::Wait;
         }
         self.clock = self.clock.max(ticket);
         let old = self.own.remove(&ticket);
@@ -330,6 +339,7 @@ impl Claims {
             // Its write was refused, or it cannot take its turn now. In that case it asks again when its dispatch resumes.
             let can_ask = connection.input.awaits_claim()
                 && !(connection.is_waiting && connection.is_full)
+                && !(claim.is_huge && clients.will_pause(connection))
                 && connection.phase != Phase::Closing;
             if claim.granted_ns.is_none() && !can_ask {
                 return false;

@@ -98,8 +98,11 @@ pub(crate) fn abandon_commands(host: &mut Host) {
 #[cold]
 pub(super) fn review_abandoned(host: &mut Host, id: SessionId) {
     let clients = &host.world.clients;
-    let is_held_back =
-        clients.get(id).is_some_and(|c| clients.is_paused(c, &host.node) || awaits_quota(host, c));
+    let is_held_back = clients.get(id).is_some_and(|c| {
+        clients.is_paused(c, &host.node)
+            || (c.input.awaits_claim() && clients.will_pause(c))
+            || awaits_quota(host, c)
+    });
     let connection = host.world.clients.current(id);
     if is_held_back {
         connection.abandon();
