@@ -100,6 +100,42 @@ def test_a_copy_of_a_removed_node_does_not_bring_back_deleted_gossip_keys(cluste
     assert [survivor("GET", "g:deleted"), survivor("GET", "g:kept")] == [None, b"1"]
 
 
+def with_an_edge(make_cluster):
+    """Two nodes and an edge that no longer votes."""
+    cluster = make_cluster(3, init=("--regions", "us,us,ship"), start=False)
+    first, _, edge = cluster.nodes
+    edge.configure(edge=True)
+    cluster.start()
+    wait_for(lambda: len(first.group("catalog")["members"]) == len(first.group()["members"]) == 2, "two voters")
+    return cluster
+
+
+def test_an_edge_supplies_its_offline_writes_to_partitions_that_it_has_missed(make_cluster):
+    cluster = with_an_edge(make_cluster)
+    survivor, lost, edge = cluster.nodes
+    assert survivor("KEYSPACE", "CREATE", "g", "REPLICATION", "gossip") == "OK"
+    wait_for(lambda: any(group["name"] == "g" for group in edge.status()["groups"]), "the edge's replica")
+    with edge.connect() as c:
+        run(c, "SET g:deleted-offline 1", "SET g:deleted-later 1", "INCRBY g:count 1")
+    wait_for(lambda: survivor("KEYSPACE", "MOVES") == [] and survivor.cli("verify", check=False).returncode == 0)
+    for node in (survivor, lost):
+        node.stop()
+    with edge.connect() as c:
+        run(c, "DEL g:deleted-offline", "INCRBY g:count 10", *(f"SET g:{n} offline" for n in range(20)))
+    edge.stop()
+    for node in (survivor.start(), lost.start()):
+        node.wait_ready()
+    for partitions in (2, 3):
+        survivor.cli("keyspace", "alter", "g", "--partitions", partitions)
+    assert [survivor("DEL", "g:deleted-later"), survivor("INCRBY", "g:count", 100)] == [1, 101]
+    survivor.stop()
+    lost.kill()
+    report = recover("--config", survivor.config, "--from", edge.data, "--force")
+    survivor.start().wait_ready()
+    assert [survivor("GET", "g:count"), survivor("EXISTS", "g:deleted-offline", "g:deleted-later")] == [b"111", 0]
+    assert survivor("DBSIZE") == sum(partition["keys"] for partition in report["partitions"]) == 21
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

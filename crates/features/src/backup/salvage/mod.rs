@@ -176,6 +176,7 @@ impl BestCopies {
             self.update(&Update::Topology(Change::SwitchSplit(split.target)));
         }
         self.complete_switches();
+        self.complete_handovers();
         let suppliers = self.suppliers();
         let partitions = self.reports();
         let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));

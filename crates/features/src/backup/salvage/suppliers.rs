@@ -1,9 +1,14 @@
 //! Decides whose copy supplies each partition's keys. The survivors' catalog and logs may have stopped at different steps of a
 //! relocation or a split.
 
-use keypact_catalog::{Change, Feature, Partitioning, Phase, Relocation, RelocationStep, Transition, Update};
+use keypact_catalog::{
+    Change, Feature, Partitioning, Phase, Relocation, RelocationStep, Route, Transition, Update,
+};
+use keypact_crdt::clock::DotContext;
+use keypact_data::convergent::Store;
+use keypact_data::convergent::history::Renaming;
 use keypact_protocol::GroupId;
-use keypact_support::sorted::SortedSet;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::BestCopies;
 use crate::backup::layout;
@@ -23,6 +28,35 @@ impl BestCopies {
                 if let Some(version) = relocation.filter(|it| it.phase == phase).map(|it| it.version) {
                     let step = RelocationStep::Advance { id, version, transition };
                     self.update(&Update::Topology(Change::Relocate(step)));
+                }
+            }
+        }
+    }
+
+    /// Merges the sources that a surviving edge has yet to hand over into their targets, as the edge would on its return.
+    pub(super) fn complete_handovers(&mut self) {
+        let BestCopies { catalog, stores, replicas, .. } = self;
+        // Without the edge, a source's only copy may be a former replica's, with items whose removal the targets do not know.
+        let is_owed = |relocation: &&Relocation| {
+            relocation.is_switched()
+                && relocation.targets.iter().all(|target| catalog.group(*target).is_some())
+                && replicas.iter().any(|(_, node, _)| relocation.edges.contains(node))
+        };
+        let owed = catalog.topology().relocations().with_history().filter(is_owed);
+        // The targets of one change are the sources of the next, so the oldest comes first.
+        let owed: SortedMap<u64, &Relocation> = owed.map(|relocation| (relocation.id, relocation)).collect();
+        for relocation in owed.values() {
+            let targets = &relocation.targets;
+            let route = Route::new(relocation.keyspace, &relocation.policy, targets, catalog.topology());
+            for source in relocation.sources.iter().filter_map(|source| catalog.group(*source)) {
+                let Some(store) = stores.get(&source.id) else { continue };
+                let state = store.repair_part(&DotContext::new(), None, usize::MAX).0;
+                let parts =
+                    Renaming(source.id.0).divide(&state, targets.len(), |key| Some(route.position(key)));
+                for (&target, part) in targets.iter().zip(parts) {
+                    if catalog.group(target).is_some_and(|group| source.may_share_keys(group)) {
+                        stores.entry(target).or_insert_with(|| Store::new([0; 16])).apply(&part);
+                    }
                 }
             }
         }
