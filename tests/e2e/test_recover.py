@@ -136,6 +136,23 @@ def test_an_edge_supplies_its_offline_writes_to_partitions_that_it_has_missed(ma
     assert survivor("DBSIZE") == sum(partition["keys"] for partition in report["partitions"]) == 21
 
 
+@pytest.mark.parametrize("count", [1, 2], ids=["alone", "beside-a-voter"])
+def test_an_edge_becomes_a_member_of_the_new_cluster(make_cluster, count):
+    cluster = with_an_edge(make_cluster)
+    first, _, edge = cluster.nodes
+    with first.connect() as c:
+        run(c, "KEYSPACE CREATE r REPLICAS 2 READERS ship READS stale", "SET r:k v")
+    wait_for(lambda: any(group["name"] == "r" for group in edge.status()["groups"]), "the edge's reader")
+    wait_for(lambda: first("GET", "r:k") == b"v" and edge.group("r")["applied"] == first.group("r")["applied"])
+    for node in reversed(cluster.nodes):
+        node.stop()
+    cluster.nodes = [edge, first][:count]
+    recover(*(word for node in cluster.nodes for word in ("--config", node.config)))
+    cluster.start()
+    assert wait_for(lambda: edge("GET", "r:k")) == b"v"
+    wait_for(lambda: edge("SET", "r:k", "new") == "OK")
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

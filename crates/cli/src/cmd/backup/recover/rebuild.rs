@@ -82,6 +82,8 @@ impl Nodes {
             settings.password.clone_from(&password);
             // Fewer nodes hold more each, and a memory limit must not discard what was salvaged.
             (options.tls, options.default_policy, options.maxmemory_bytes) = (None, policy.clone(), 0);
+            // The policies were fitted to all survivors, so an edge must hold replicas too.
+            options.location = options.location.clone().with_edge(false);
             let shutdown = Shutdown::new();
             let stop = shutdown.clone();
             self.0
