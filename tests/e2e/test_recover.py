@@ -153,6 +153,21 @@ def test_an_edge_becomes_a_member_of_the_new_cluster(make_cluster, count):
     wait_for(lambda: edge("SET", "r:k", "new") == "OK")
 
 
+def test_a_partition_with_too_few_replicas_for_its_acks_is_reported_as_lost(make_cluster):
+    lost, removed, survivor = make_cluster(3, init=("--regions", "us,us,eu")).nodes
+    create = "KEYSPACE CREATE lf REPLICATION leader-follower ACKS 1 REGIONS us"
+    wait_for(lambda: lost(*create.split()) == "OK", "the regions")
+    assert lost("SET", "lf:k", "v") == "OK"
+    removed.stop()
+    wait_for(lambda: lost.cli("node", "remove", removed.id, check=False).returncode == 0)
+    wait_for(lambda: all(move[1] != b"lf" for move in survivor("KEYSPACE", "MOVES")), "the replica to leave")
+    wait_for(lambda: len(survivor.status()["nodes"]) == 2, "the survivor to learn of the removal")
+    survivor.stop()
+    lost.kill()
+    [found] = [it for it in recover("--config", survivor.config, "--dry-run")["partitions"] if it["keyspace"] == "lf"]
+    assert (found["replicas"], found["survivors"], found["loss"]) == (1, [], "everything")
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

@@ -256,7 +256,8 @@ impl BestCopies {
             Replication::Raft => replicas / 2 + 1,
             // The chain may have gone on without the survivors.
             Replication::Chain => 1,
-            Replication::LeaderFollower | Replication::Gossip => usize::from(policy.acks) + 1,
+            // The removal of a node can leave fewer replicas than ACKS asks for.
+            Replication::LeaderFollower | Replication::Gossip => replicas.min(usize::from(policy.acks) + 1),
             _ => unknown_variant(),
         };
         let has_entries = self.logs.get(&group.id).is_some_and(|log| log.last.1 > 0);
