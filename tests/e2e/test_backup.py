@@ -11,6 +11,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 from followed_backup import following, ranges
 from harness import BINARY, Error, keypact, wait_for
+from joining import FlagNode, address
 from ports import free_port
 from sample_data import check_other_state, contents, create_keyspaces, fill, is_balanced, policies, run, transfers
 
@@ -45,6 +46,25 @@ def test_everything_is_restored_into_a_smaller_and_a_larger_cluster(cluster, mak
         assert (contents(target.nodes[-1]), policies(target.nodes[-1])) == expected
         check_other_state(target.nodes[-1])
         assert json.loads(target.nodes[0].cli("verify", "--json").stdout)["catalog"]["result"] == "equal"
+
+
+def test_an_edge_counts_only_for_the_replicas_of_gossip(make_cluster, tmp_path):
+    source = make_cluster(2).nodes[0]
+    with source.connect() as c:
+        run(c, "KEYSPACE CREATE order REPLICAS 2", "KEYSPACE CREATE cart REPLICATION gossip REPLICAS 2")
+        run(c, "KEYSPACE CREATE log REPLICATION leader-follower ACKS 1", "SET order:1 v")
+    source.cli("backup", tmp_path / "backup")
+    node = make_cluster(1, region="core").nodes[0]
+    joining = ["--join", address(node), "--join-token", node.cli("node", "token").stdout.strip()]
+
+    def has_edge():
+        return any(row["edge"] for row in json.loads(node.cli("node", "list", "--json").stdout)["nodes"])
+
+    with FlagNode(tmp_path / "edge", free_port(), "--edge", "--region", "ship", *joining):
+        wait_for(has_edge, "the edge to join")
+        printed = node.cli("restore", tmp_path / "backup").stderr
+        assert "'order': REPLICAS 2 becomes auto" in printed and "'log': ACKS 1 becomes 0" in printed
+        assert "'cart':" not in printed and node("GET", "order:1") == b"v"
 
 
 @pytest.mark.long

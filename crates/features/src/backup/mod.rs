@@ -257,6 +257,7 @@ fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
 fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
     let catalog = cx.catalog();
     let nodes = catalog.data_nodes().filter(|member| !catalog.topology().is_draining(member.node_id()));
+    let edges = nodes.clone().filter(|member| catalog.locations().is_edge(member.node_id()));
     // A keyspace that is being adopted is one of the relocations.
     let is_unsettled = |state| matches!(state, KeyspaceState::Creating | KeyspaceState::Dropping);
     let is_changing = catalog.topology().split().is_some()
@@ -275,6 +276,7 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
         ("time_ms", Value::Integer(cx.wall_ms().cast_signed())),
+        ("edges", Value::Integer(catalog.locations().count_services(edges) as i64)),
     ];
     let skipped = backup.map(|capture| ("skipped_nodes", capture.describe_skipped(cx)));
     let readers = catalog.supports(Feature::InheritedReaders).then(|| ("readers", describe_readers(catalog)));

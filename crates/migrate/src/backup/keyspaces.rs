@@ -4,7 +4,7 @@ use keypact_backup::Keyspace;
 use keypact_node::internal::option_table;
 use keypact_node::{Eviction, Partitioning, Policy, Replication};
 
-use super::layout::{Layout, find};
+use super::layout::{Layout, find, uses_gossip};
 use super::session::Info;
 use crate::failure::Failure;
 
@@ -70,6 +70,14 @@ pub fn fit(
         policy.acks = most - 1;
     }
     Ok(policy)
+}
+
+/// How many nodes count for the keyspace's `REPLICAS` and `ACKS`. Edges count only under gossip.
+fn usable_nodes(keyspace: &Keyspace, cluster: &Info) -> usize {
+    // `default` keeps the replication that it has in the cluster.
+    let kept = find(&cluster.keyspaces, DEFAULT).filter(|_| keyspace.name == DEFAULT);
+    let unusable = if uses_gossip(kept.unwrap_or(keyspace)) { 0 } else { cluster.edges };
+    cluster.nodes.saturating_sub(unusable).max(1)
 }
 
 /// The keyspaces as they are once `default` is database 0, and the `SWAPDB` between both states, if they differ.
@@ -153,7 +161,7 @@ impl Plan {
 
     /// Returns the policy that fits the cluster, and plans its memory limit.
     fn prepare(&mut self, keyspace: &Keyspace, cluster: &Info, regions: Regions) -> Result<Policy, Failure> {
-        let policy = fit(keyspace, cluster.nodes, regions, &mut self.warnings)?;
+        let policy = fit(keyspace, usable_nodes(keyspace, cluster), regions, &mut self.warnings)?;
         self.names_regions |= policy.clone().take_regional_options().is_some();
         if policy.max_memory > 0 || policy.eviction != Eviction::NoEviction {
             let (name, bytes) = (&keyspace.name, policy.max_memory);

@@ -96,6 +96,8 @@ pub struct Info {
     pub is_changing: bool,
     /// Those that can hold replicas.
     pub nodes: usize,
+    /// The edges among them. It is 0 if the node's release does not report them.
+    pub(crate) edges: usize,
     pub value_limit: usize,
     pub keyspaces: Vec<Keyspace>,
 }
@@ -141,9 +143,14 @@ impl Session {
         match (field(b"nodes"), field(b"value_limit"), field(b"keyspaces")) {
             (Some(&Value::Integer(nodes @ 1..)), Some(&Value::Integer(limit @ 1..)), Some(list)) => {
                 let is_changing = field(b"changing") == Some(&Value::Integer(1));
+                let edges = match field(b"edges") {
+                    Some(&Value::Integer(edges @ 0..)) => edges as usize,
+                    _ => 0,
+                };
                 Ok(Info {
                     is_changing,
                     nodes: nodes as usize,
+                    edges,
                     value_limit: limit as usize,
                     keyspaces: keyspaces(list)?,
                 })
