@@ -110,6 +110,22 @@ def test_refusals_change_nothing(node, tmp_path):
     keypact("restore", tmp_path, "--check")
 
 
+@pytest.mark.parametrize("database", [0, 1])
+def test_a_gossip_keyspace_that_would_get_other_keys_is_refused_at_the_start(node, tmp_path, database):
+    with node.connect() as c:
+        run(c, "SET cart:1 v", "SELECT 2", "SET likes:1 v", f"SWAPDB 0 {database}")
+        node.cli("backup", tmp_path)
+        run(c, "FLUSHALL", f"SWAPDB 0 {database}")
+        run(c, "KEYSPACE CREATE cart REPLICATION gossip", "KEYSPACE CREATE likes REPLICATION gossip")
+        before = policies(node)
+        done = node.cli("restore", tmp_path, check=False)
+        assert (node("DBSIZE"), policies(node)) == (0, before), done.stderr
+        assert done.returncode == 2 and "gossip keyspace: cart. Nothing was restored" in done.stderr
+        run(c, "KEYSPACE DROP cart")
+        node.cli("restore", tmp_path)
+        assert run(c, f"SELECT {database}", "GET cart:1") == ["OK", b"v"] and b"likes" in policies(node)
+
+
 def test_a_restore_without_the_permission_says_that_nothing_was_restored(node, tmp_path):
     back_up_strings(node, tmp_path, count=10)
     assert node("FLUSHALL") == "OK"

@@ -22,6 +22,9 @@ const HASHES_MIN: u64 = 1 << 56;
 /// Roughly what a key or an element takes in memory besides its bytes.
 const ITEM_BYTES: usize = 64;
 
+/// What the progress is called in the first pass, and in later ones.
+type Labels = [&'static str; 2];
+
 type Receiver<'a> = dyn FnMut(&[u8]) -> Result<(), Error> + 'a;
 
 pub struct Contents<'a> {
@@ -56,8 +59,31 @@ impl<'a> Contents<'a> {
 
     /// Passes on the stream in pieces that are cut anywhere. `layout` is that of the cluster. Returns `None` for an unchanged backup.
     pub fn send(&self, layout: &Layout, send: &mut Receiver<'_>) -> Result<Option<Tally>, Error> {
+        self.stream(["restoring", "restoring more keys"], layout, send)
+    }
+
+    /// Visits the keys and tokens that a restore of everything would send.
+    pub(super) fn inspect(&self, visit: &mut dyn FnMut(&Data<'_>)) -> Result<(), Error> {
+        let (layout, mut records) = (Layout::new(self.keyspaces()), Records::default());
+        let result = self.stream(["checking keys", "checking more keys"], &layout, &mut |bytes| {
+            records.read(bytes, &mut |record| {
+                if let Record::Data(data) = record {
+                    visit(&data);
+                }
+                Ok(())
+            })
+        });
+        result.map(drop)
+    }
+
+    fn stream(
+        &self,
+        labels: Labels,
+        layout: &Layout,
+        send: &mut Receiver<'_>,
+    ) -> Result<Option<Tally>, Error> {
         let Some(survey) = self.survey else {
-            return self.read_files("restoring", send).map(|()| None);
+            return self.read_files(labels[0], send).map(|()| None);
         };
         let mut output =
             Output { layout, send, buffer: BytesMut::new(), last: None, tally: Tally::default() };
@@ -75,7 +101,7 @@ impl<'a> Contents<'a> {
                 limit_bytes,
                 added_bytes: 0,
             };
-            self.read_full_backup(&mut pass, &mut output)?;
+            self.read_full_backup(labels, &mut pass, &mut output)?;
             self.apply_changes(&mut pass)?;
             next_hash = pass.last.checked_add(1);
             pass.finish(&mut output)?;
@@ -97,13 +123,18 @@ impl<'a> Contents<'a> {
     }
 
     /// Loads the keys of the pass. The first pass also sends everything that no change touches.
-    fn read_full_backup(&self, pass: &mut Pass<'_>, output: &mut Output<'_, '_>) -> Result<(), Error> {
+    fn read_full_backup(
+        &self,
+        labels: Labels,
+        pass: &mut Pass<'_>,
+        output: &mut Output<'_, '_>,
+    ) -> Result<(), Error> {
         let (survey, is_first) = (pass.survey, pass.first == 0);
         let (layout, mut records) = (Layout::new(&self.backup.manifest().keyspaces), Records::default());
         let sends_rows = is_first && survey.rows.is_none() && survey.only.is_none();
         let copied = names_without_feed(&self.backup.manifest().keyspaces);
         let mut copied_records = 0;
-        self.read_files(if is_first { "restoring" } else { "restoring more keys" }, &mut |file| {
+        self.read_files(if is_first { labels[0] } else { labels[1] }, &mut |file| {
             records.read(file, &mut |record| match record {
                 Record::Row { table, key, value } => {
                     if sends_rows {

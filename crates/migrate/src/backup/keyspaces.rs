@@ -31,6 +31,8 @@ pub struct Plan {
     /// Memory limits come last: a keyspace that was at its limit would refuse or evict part of its data.
     pub after_loading: Vec<Words>,
     pub warnings: Vec<String>,
+    /// The cluster's gossip keyspaces that stay, and own a prefix.
+    pub(crate) gossip_prefixes: Vec<String>,
 }
 
 fn words(text: &str) -> Words {
@@ -104,6 +106,8 @@ impl Plan {
             };
             if saved.iter().any(collides) {
                 plan.before_loading.push(words(&format!("DROP {}", existing.name)));
+            } else if existing.database == 0 && uses_gossip(existing) {
+                plan.gossip_prefixes.push(existing.name.clone());
             }
         }
         for keyspace in &saved {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use keypact_backup::Keyspace;
 use keypact_backup::internal::NamedReader;
 use keypact_node::backup::FORMAT;
 use keypact_resp::{ErrorReply, Value};
 
 use super::contents::{Contents, Tally};
-use super::keyspaces::{Plan, Regions, Words};
-use super::layout::{Layout, find};
+use super::keyspaces::{DEFAULT, Plan, Regions, Words};
+use super::layout::{Layout, find, uses_gossip};
 use super::session::{Error, Info, Session};
 use super::users::UserFilter;
 use super::{ATTEMPTS, readers};
@@ -45,6 +46,9 @@ impl Load<'_> {
                 Some(name) => Plan::for_keyspace(saved, name, &info, self.regions)?,
                 None => Plan::new(saved, &info, self.regions)?,
             };
+            if attempt == 1 {
+                self.check_gossip_prefixes(&plan)?;
+            }
             let checked = if attempt == 1 { check_commands(session, &plan) } else { Ok(()) };
             let result = match checked.and_then(|()| self.begin(session)) {
                 Ok(()) => self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)),
@@ -65,6 +69,37 @@ impl Load<'_> {
             }
             thread::sleep(FAILOVER_PAUSE);
         }
+    }
+
+    /// Fails if a gossip keyspace that stays would get keys of another protocol, which the node refuses only while it loads.
+    fn check_gossip_prefixes(&self, plan: &Plan) -> Result<(), Failure> {
+        let Some(default) = find(&plan.keyspaces, DEFAULT) else { return Ok(()) };
+        if plan.gossip_prefixes.is_empty() || uses_gossip(default) {
+            return Ok(());
+        }
+        let mut keyspaces = plan.keyspaces.clone();
+        for name in &plan.gossip_prefixes {
+            keyspaces.push(Keyspace::new(name.clone(), default.database, String::new(), 0));
+        }
+        let layout = Layout::new(&keyspaces);
+        let mut obstacles: Vec<String> = Vec::new();
+        self.contents.inspect(&mut |data| {
+            if (data.is_token || !data.is_command)
+                && let Some(name) = layout.owner_among(&plan.gossip_prefixes, data.database, data.key)
+                && !obstacles.iter().any(|known| known == name)
+            {
+                obstacles.push(name.to_owned());
+            }
+        })?;
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::cannot(format!(
+            "the backup has keys that do not use gossip, but here their prefix belongs to a gossip keyspace: {}. \
+             Nothing was restored. If you do not need such a keyspace, remove it with `KEYSPACE DROP`; otherwise give it \
+             another replication with `KEYSPACE ALTER`",
+            obstacles.join(", ")
+        )))
     }
 
     fn explain(&self, error: Error, plan: &Plan) -> Failure {
