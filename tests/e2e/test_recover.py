@@ -168,6 +168,23 @@ def test_a_partition_with_too_few_replicas_for_its_acks_is_reported_as_lost(make
     assert (found["replicas"], found["survivors"], found["loss"]) == (1, [], "everything")
 
 
+def test_a_survivor_that_has_missed_a_rise_of_acks_is_reported_to_lack_writes(make_cluster):
+    lost, stale, informed = make_cluster(3, init=("--regions", "us,us,eu")).nodes
+    for name, policy in {"lf": "leader-follower ACKS 0", "g": "gossip ACKS 0", "same": "gossip ACKS 1"}.items():
+        create = f"KEYSPACE CREATE {name} REPLICATION {policy} REGIONS us"
+        wait_for(lambda create=create: lost(*create.split()) == "OK", "the regions")
+        wait_for(lambda name=name: stale("SET", f"{name}:early", 1) == "OK", "the replicas")
+    stale.stop()
+    for name in ("lf", "g"):
+        wait_for(lambda name=name: lost("SET", f"{name}:missed", 1) == "OK", "a leader")
+        wait_for(lambda name=name: informed("KEYSPACE", "ALTER", name, "ACKS", 1) == "OK", "the catalog")
+    informed.stop()
+    lost.kill()
+    report = recover("--config", informed.config, "--from", stale.data, "--dry-run")
+    losses = {it["keyspace"]: it["loss"] for it in report["partitions"]}
+    assert [losses["lf"], losses["g"], losses["same"]] == ["recent_writes", "recent_writes", "nothing"]
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

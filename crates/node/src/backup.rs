@@ -23,7 +23,7 @@ impl Salvage {
     /// Takes what a recovered node, which was never started, holds beyond the nodes before it.
     pub fn add(&mut self, mut node: Node) {
         let id = node.id();
-        self.copies.add_catalog(node.catalog().clone());
+        self.copies.add_catalog(id, node.catalog().clone());
         for replica in node.plane.groups.unordered_mut() {
             let group = replica.group();
             self.copies.add_replica(

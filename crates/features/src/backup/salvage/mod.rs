@@ -84,6 +84,8 @@ pub struct BestCopies {
     logs: SortedMap<GroupId, Log>,
     stores: SortedMap<GroupId, convergent::Store>,
     replicas: SortedSet<(GroupId, NodeId, Incarnation)>,
+    /// The version of each group in each survivor's own catalog.
+    versions: SortedMap<(GroupId, NodeId), u64>,
 }
 
 /// The survivors' data, ready to be read as a backup's stream.
@@ -122,8 +124,9 @@ fn undecodable(group: GroupId, entry: &Entry) -> String {
 }
 
 impl BestCopies {
-    /// Keeps the newer catalog.
-    pub fn add_catalog(&mut self, catalog: Catalog) {
+    /// Notes what the node knows of each group, and keeps the newer catalog.
+    pub fn add_catalog(&mut self, node: NodeId, catalog: Catalog) {
+        self.versions.extend(catalog.groups().map(|group| ((group.id, node), group.version)));
         self.catalog.adopt(catalog);
     }
 
@@ -180,7 +183,7 @@ impl BestCopies {
         let suppliers = self.suppliers();
         let partitions = self.reports();
         let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));
-        let BestCopies { catalog, logs, stores, replicas } = self;
+        let BestCopies { catalog, logs, stores, replicas, .. } = self;
         let voters = || catalog.nodes().iter().filter(|member| catalog.is_voter(member.node_id()));
         let has_survived = |member: &&Member| {
             replicas.contains(&(CATALOG, member.node_id(), Incarnation(member.incarnation)))
@@ -245,6 +248,12 @@ impl BestCopies {
         found.map(|placement| placement.node.0).collect()
     }
 
+    /// Whether a surviving replica's node has missed a change of the group's policy or replicas.
+    fn has_missed_change(&self, group: &GroupDescriptor) -> bool {
+        let version = |node: u64| self.versions.get(&(group.id, NodeId(node))).copied();
+        self.survivors(group).into_iter().any(|node| version(node) != Some(group.version))
+    }
+
     /// Before the logs are applied, this only tells whether anything may be lost.
     #[warn(clippy::wildcard_enum_match_arm)]
     fn loss(&self, group: &GroupDescriptor) -> Loss {
@@ -256,6 +265,8 @@ impl BestCopies {
             Replication::Raft => replicas / 2 + 1,
             // The chain may have gone on without the survivors.
             Replication::Chain => 1,
+            // Earlier writes may have needed fewer ACKS, or have had them from replicas that are gone.
+            Replication::LeaderFollower | Replication::Gossip if self.has_missed_change(group) => 1,
             // The removal of a node can leave fewer replicas than ACKS asks for.
             Replication::LeaderFollower | Replication::Gossip => replicas.min(usize::from(policy.acks) + 1),
             _ => unknown_variant(),
