@@ -185,6 +185,20 @@ def test_a_survivor_that_has_missed_a_rise_of_acks_is_reported_to_lack_writes(ma
     assert [losses["lf"], losses["g"], losses["same"]] == ["recent_writes", "recent_writes", "nothing"]
 
 
+@pytest.mark.parametrize(("saved", "loss"), [(0, "everything"), (1, "recent_writes")])
+def test_the_writes_that_a_killed_survivor_had_only_in_memory_are_reported(node, saved, loss):
+    assert node("KEYSPACE", "CREATE", "lf", "REPLICATION", "leader-follower", "DURABILITY", "none") == "OK"
+    if saved:
+        assert node("SET", "lf:saved", 1) == "OK"
+        node.stop()
+        node.start().wait_ready()
+    wait_for(lambda: node("SET", "lf:unsaved", 1) == "OK")
+    node.kill()
+    report = recover("--config", node.config, "--dry-run")
+    assert [(it["keys"], it["loss"]) for it in report["partitions"] if it["keyspace"] == "lf"] == [(saved, loss)]
+    assert any("'lf' has DURABILITY none" in warning for warning in report["warnings"])
+
+
 def test_the_partial_data_of_an_unfinished_restore_is_refused(node):
     assert node("BACKUP", "RESTORE", "keypact-backup-1") == "OK"
     node.stop()

@@ -272,9 +272,12 @@ impl BestCopies {
             _ => unknown_variant(),
         };
         let has_entries = self.logs.get(&group.id).is_some_and(|log| log.last.1 > 0);
+        // Such a replica keeps only its last checkpoint, so an empty one may have held any keys.
+        let is_unlogged =
+            policy.replication == Replication::LeaderFollower && policy.durability == Durability::None;
         if survivors + copies > replicas {
             Loss::Nothing
-        } else if self.lacks_moved_keys(group.id) {
+        } else if self.lacks_moved_keys(group.id) || (is_unlogged && self.keys(group.id) == 0) {
             Loss::Everything
         } else if has_entries || self.keys(group.id) > 0 || survivors > 0 {
             Loss::RecentWrites

@@ -7,6 +7,7 @@ use keypact_migrate::backup::keyspaces::{Regions, fit};
 use keypact_migrate::backup::recover;
 use keypact_node::backup::{Loss, PartitionReport, Salvaged, TransactionReport};
 use keypact_node::internal::sorted::CompactSort;
+use keypact_node::{Durability, Replication};
 use keypact_server::Identity;
 use serde::Serialize;
 
@@ -65,6 +66,15 @@ impl Report {
         let mut warnings = Vec::new();
         for keyspace in recover::keyspaces(salvaged) {
             fit(&keyspace, members.len(), Regions::Ignore, &mut warnings)?;
+        }
+        for keyspace in &salvaged.keyspaces {
+            let policy = &keyspace.policy;
+            if policy.replication == Replication::LeaderFollower && policy.durability == Durability::None {
+                warnings.push(format!(
+                    "keyspace '{}' has DURABILITY none, so a survivor that did not stop cleanly has also lost the writes since its last checkpoint",
+                    keyspace.name
+                ));
+            }
         }
         if salvaged.has_unfinished_restore {
             warnings.push("A restore was unfinished, so the data may be only part of its backup.".to_owned());
