@@ -530,7 +530,7 @@ impl Scenario for SwarmScenario {
             add_observer(setup, ((faults, clocks), ((conditions, resets), (stops, (cues, health)))));
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
-        } else if variations.has_slow_disks || variations.ends_with_probes {
+        } else if variations.has_probes() {
             StandingFault::configure(&mut setup);
         }
         setup

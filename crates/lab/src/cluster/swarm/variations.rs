@@ -44,4 +44,9 @@ impl Variations {
             has_selections: chance(162, 500_000),
         }
     }
+
+    /// Whether probes check that the cluster serves during a fault that stays.
+    pub(super) fn has_probes(self) -> bool {
+        self.has_slow_disks || self.ends_with_probes
+    }
 }

@@ -318,6 +318,8 @@ impl Workload for Documents {
             None => stage.pick_site(&[Class::Linearizable], client.random),
         };
         let strains_search = stage.variations.strains_search;
+        // A command that reaches the limit holds its partition for longer than a probe may wait.
+        let may_exceed = strains_search && !stage.variations.has_probes();
         let (step, commands) = match client.random.below(12) {
             _ if unindexed.is_some() => (Step::Define, vec![self.create(&stage, site)]),
             choice if choice > 8 || changed.is_some() || client.is_healed() => {
@@ -326,7 +328,7 @@ impl Workload for Documents {
             1 if strains_search => (Step::Define, vec![self.alter(&stage, site)]),
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
             2 | 3 if strains_search => self.poison(&stage, site, client.random),
-            4 | 5 if strains_search && let Some(call) = self.exceed(site) => call,
+            4 | 5 if may_exceed && let Some(call) = self.exceed(site) => call,
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);
