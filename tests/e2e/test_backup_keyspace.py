@@ -66,6 +66,18 @@ def test_a_keyspace_above_its_memory_limit_is_restored(node, tmp_path, replicati
         wait_for(is_full, "the limit to apply again")
 
 
+def test_a_user_who_may_alter_only_one_database_restores_a_missing_keyspace(node, tmp_path):
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE cart MAXMEMORY 1gb", "SET cart:1 v")
+        before = policies(node)
+        node.cli("backup", tmp_path)
+        run(c, "KEYSPACE DROP cart")
+        rules = ("on", ">secret", "+backup", "+keyspace", "-keyspace|alter", "(+keyspace|alter db=0)")
+        assert c("ACL", "SETUSER", "ada", *rules) == "OK"
+        node.cli("restore", tmp_path, "--keyspace", "cart", "--user", "ada", "--password", "secret")
+        assert (c("GET", "cart:1"), policies(node)) == (b"v", before)
+
+
 def test_a_keyspace_goes_back_in_time_while_the_others_serve(cluster, tmp_path):
     first, second, third = cluster.nodes
     stop, counts = threading.Event(), []

@@ -166,8 +166,13 @@ impl Load<'_> {
 /// A node checks permissions before arguments, so each kind is sent once with an argument that makes it fail without an effect.
 fn check_commands(session: &mut Session, plan: &Plan) -> Result<(), Error> {
     let mut probes: Vec<Vec<&[u8]>> = Vec::new();
+    let is_created = |name: &[u8]| plan.before_loading.iter().any(|it| it[0] == b"CREATE" && it[1] == name);
     for command in plan.before_loading.iter().chain(&plan.after_loading) {
         let (kind, subject) = (command[0].as_slice(), command[1].as_slice());
+        // The permission may depend on the keyspace's database, which the node knows only after the creation.
+        if kind == b"ALTER" && is_created(subject) {
+            continue;
+        }
         let mut probe = vec![kind, subject, b"-1".as_slice()];
         if kind != b"SWAPDB" {
             probe.insert(0, b"KEYSPACE".as_slice());
