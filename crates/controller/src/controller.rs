@@ -252,6 +252,7 @@ impl Controller {
                 cx.set_timer(TICK_TIMER, cx.now_ns() + TICK_NS);
             }
             Notice::Message { from, bytes } => self.message(cx, from, &bytes),
+            Notice::Unreachable(peer) => self.requests.on_frames_lost(peer),
             Notice::Roster { from, roster, joins } => self.members.take_roster(cx, from, &roster, joins),
             Notice::Leadership { group } => {
                 self.reconfiguration.leadership_changed(group);

@@ -1,7 +1,7 @@
 //! Requests on their way from this node to the catalog's leader.
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
-use keypact_protocol::GroupId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
@@ -49,6 +49,8 @@ enum Stage {
     Sent {
         id: u64,
         leader: CatalogLeader,
+        /// The request or its response may have been lost, and it is safe to repeat.
+        needs_resend: bool,
     },
     /// Held until the local catalog has reached `index`, so that the client's next command sees the change.
     Answered {
@@ -123,6 +125,17 @@ impl Requests {
         self.resolve(id, Stage::Answered { index, value });
     }
 
+    /// Has the idempotent requests to `peer` sent again, because frames to or from it may have been lost.
+    ///
+    /// The others keep waiting, since their responses may still arrive.
+    pub(crate) fn on_frames_lost(&mut self, peer: NodeId) {
+        for pending in self.pending.iter_mut().filter(|pending| pending.is_idempotent) {
+            if let Stage::Sent { leader, needs_resend, .. } = &mut pending.stage {
+                *needs_resend |= leader.node == peer;
+            }
+        }
+    }
+
     fn resolve(&mut self, answered: u64, stage: Stage) {
         let mut all = self.pending.iter_mut();
         if let Some(pending) =
@@ -140,8 +153,10 @@ impl Requests {
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if matches!(pending.request, Request::Confirm) && is_reached {
                 cx.leases_mut().record_confirmation(pending.began_ns, pending.began_lease_time_ns);
-// No command waits for a routine renewal.
-if pending.origin != Origin::Lease { cx.resume_routing(); }
+                // No command waits for a routine renewal.
+                if pending.origin != Origin::Lease {
+                    cx.resume_routing();
+                }
             }
             pending.origin.answer(cx, value);
             false
@@ -179,7 +194,9 @@ impl Pending {
             Stage::Answered { index, value } => {
                 (is_overdue || cx.catalog().applied_index() >= *index).then(|| value.clone())
             }
-            Stage::Sent { leader, .. } if !is_overdue && current == Some(*leader) => None,
+            Stage::Sent { leader, needs_resend: false, .. } if !is_overdue && current == Some(*leader) => {
+                None
+            }
             Stage::Sent { .. } if is_overdue => Some(uncertain("the request did not finish in time")),
             Stage::Sent { .. } if !self.is_idempotent => Some(uncertain("the catalog lost its leader")),
             Stage::Unsent(_) if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
@@ -188,7 +205,7 @@ impl Pending {
             Stage::Unsent(_) | Stage::Sent { .. } => {
                 let leader = current.filter(|_| cx.catalog().supports(Feature::Keyspaces))?;
                 let id = ids.allocate();
-                self.stage = Stage::Sent { id, leader };
+                self.stage = Stage::Sent { id, leader, needs_resend: false };
                 Message::Request { id, term: leader.term, request: self.request.clone() }
                     .send(cx, leader.node);
                 None

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use keypact_catalog::CATALOG;
 use keypact_protocol::{NodeId, Wire};
 use keypact_shared::peers::overlay::Overlay;
 use keypact_shared::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX};
@@ -55,6 +56,22 @@ fn a_write_that_was_lost_on_a_cut_link_is_resent_through_the_third_node() {
         cluster.nodes[&follower].members().relayed_peers(),
         [(NodeId(leader), NodeId(6 - leader - follower))]
     );
+}
+
+/// Here that request creates the coordinator of transactions. The catalog keeps its leader, so no election repeats it.
+#[test]
+fn an_idempotent_request_to_the_catalog_that_was_lost_on_a_cut_link_is_resent() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE k PARTITIONS 1").is_ok());
+    cluster.advance(2_000);
+    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(CATALOG).is_some_and(|it| it.core.leads());
+    let controller = (1..=3).find(leads).expect("the cluster is ready");
+    let other = controller % 3 + 1;
+    cut(&mut cluster, controller, other);
+    let asked = cluster.ask(other, 1, "MSET k:a 1 b 2");
+    cluster.advance(3_000);
+    assert_eq!(cluster.told(asked), "+OK");
+    assert!(cluster.nodes[&controller].plane.groups.get(CATALOG).is_some_and(|it| it.core.leads()));
 }
 
 #[test]
