@@ -7,6 +7,7 @@ use std::rc::Rc;
 use keypact_catalog::System;
 use keypact_coordination::raft::Body;
 use keypact_protocol::GroupId;
+use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::Module;
 use keypact_shared::wire::Frame;
 use keypact_shared::wire::message::PeerMessage;
@@ -19,6 +20,8 @@ use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_
 
 const LED: [&str; 4] =
     ["raft", "chain", "leader-follower ACKS 1", "leader-follower ACKS 0 DURABILITY always"];
+const UNSYNCED: [&str; 2] =
+    ["leader-follower ACKS 0 DURABILITY everysec", "leader-follower ACKS 0 DURABILITY none"];
 const STEP_MS: u64 = 20;
 
 /// Three nodes with the keyspace `k`.
@@ -145,21 +148,20 @@ fn a_leader_whose_disk_alone_hangs_or_crawls_is_replaced() {
     }
 }
 
-#[test]
-fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
-    for replication in LED.into_iter().chain(["leader-follower ACKS 0 DURABILITY everysec"]) {
-        let (mut cluster, group) =
-            cluster_with(3, replication, |options| options.memory_budget_bytes = Some(400_000));
+/// Fills the leader's log behind a checkpoint that never ends, lets its disk hang, and expects another leader to take writes.
+fn assert_full_leader_is_replaced(limit: impl Fn(&mut NodeOptions)) {
+    for replication in LED.into_iter().chain(UNSYNCED) {
+        let (mut cluster, group) = cluster_with(3, replication, &limit);
         let leader = leadership(&cluster, group).1;
         let other = leader % 3 + 1;
         cluster.worlds.get_mut(&leader).unwrap().checkpoints_hang = true;
-        let is_paced = (0..100).any(|_| {
+        let is_full = (0..100).any(|_| {
             assert!(cluster.call(leader, 1, &format!("SET k:a {}", "v".repeat(8_000))).is_ok());
             cluster.advance(STEP_MS);
             let node = &cluster.nodes[&leader];
             node.plane.groups.get(group).unwrap().is_log_full(&node.shared)
         });
-        assert!(is_paced, "{replication}");
+        assert!(is_full, "{replication}");
         cluster.worlds.get_mut(&leader).unwrap().disk_hangs = true;
         // Only another group has a write on that disk.
         cluster.ask(other, 2, "SET b 1");
@@ -171,6 +173,37 @@ fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
             view.leader.is_some_and(|node| node.0 != leader)
         });
         assert!(slow.serves_within(3_000, other, "SET k:a 2"), "{replication}");
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
+    assert_full_leader_is_replaced(|options| options.memory_budget_bytes = Some(400_000));
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_a_checkpoint() {
+    assert_full_leader_is_replaced(|options| {
+        options.config.value_limit_bytes = 10_000;
+        options.config.checkpoint_after_bytes = 100_000;
+        options.config.tail_limit_bytes = 1 << 20;
+    });
+}
+
+/// A failover could lose acknowledged writes, so a hung disk alone is no reason for one.
+#[test]
+fn a_leader_that_waits_for_no_sync_keeps_its_role_while_it_serves_despite_a_hung_disk() {
+    for replication in UNSYNCED {
+        let (mut cluster, group) = cluster_with(3, replication, |_| ());
+        let before = leadership(&cluster, group);
+        let other = before.1 % 3 + 1;
+        cluster.worlds.get_mut(&before.1).unwrap().disk_hangs = true;
+        cluster.ask(other, 2, "SET b 1");
+        for _ in 0..10 {
+            assert!(cluster.call(other, 1, "SET k:a 1").is_ok(), "{replication}");
+            cluster.advance(1_000);
+        }
+        assert_eq!(leadership(&cluster, group), before, "{replication}");
     }
 }
 

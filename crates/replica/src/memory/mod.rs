@@ -23,7 +23,7 @@ use crate::protocols::readers::shipping::Shipping;
 use crate::replica::Core;
 use crate::searches::Searches;
 
-/// How often the log is repacked, and how often a replica that is paced or retains its log looks again.
+/// How often the log is repacked, and how often a replica that holds back writes or retains its log looks again.
 const REVIEW_NS: u64 = 50 * MS;
 
 /// About what a feed of this size takes besides its blocks: the buffer of its open segment, and 256 bytes for each sealed one.
@@ -37,6 +37,8 @@ pub(crate) struct Account {
     usage: Usage,
     /// Whether the replica takes no new entries at the moment.
     pub(crate) is_paced: bool,
+    /// Whether the replica leads, and holds back its writes while the node's disk seems to hang.
+    awaits_disk: bool,
     /// The work that remains for the peers that catch up from a snapshot, as of the last flush.
     catch_up_work: u64,
     /// Keeps a retained log below `tail_limit_bytes`, where the protocol would stop retaining it.
@@ -67,9 +69,6 @@ impl Account {
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
         let is_paced = must_wait && !needs_entry_to_notice_hang(core, shared);
-        if is_paced && leads && seems_to_hang(shared) {
-            core.adapter.await_deferred_sync();
-        }
         let was_paced = core::mem::replace(&mut self.is_paced, is_paced);
         if (was_paced || is_paced)
             && let Some(tail) = core.adapter.tail_mut()
@@ -147,7 +146,13 @@ impl Account {
             partition.feed_mut().allow_spills(area);
         }
         self.follow_budget(core, searches, env.shared);
-        if self.is_paced || self.catch_up_work > 0 {
+        let is_held_back =
+            self.is_paced || storage.checkpoints.holds_back_log(&core.view, env.config().tail_limit_bytes);
+        let awaits_disk = is_held_back && core.leads() && seems_to_hang(env.shared);
+        if core::mem::replace(&mut self.awaits_disk, awaits_disk) != awaits_disk {
+            core.adapter.set_awaits_disk(awaits_disk);
+        }
+        if is_held_back || self.catch_up_work > 0 {
             let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
             env.shared.timers.set_no_later(key, env.context.now_ns + REVIEW_NS);
         }
@@ -221,11 +226,11 @@ fn seems_to_hang(shared: &Shared) -> bool {
     shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
 }
 
-/// Whether the replica must take one more batch despite the budget, because its group depends on a disk that seems to hang.
+/// Whether the replica must take one more batch although its log is full, because its group depends on a disk that seems to hang.
 ///
-/// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
+/// Such a disk ends no checkpoint and releases no memory, and a protocol gives up its role only when a write of its own is overdue.
 #[cold]
-fn needs_entry_to_notice_hang(core: &Core, shared: &Shared) -> bool {
+pub(crate) fn needs_entry_to_notice_hang(core: &Core, shared: &Shared) -> bool {
     seems_to_hang(shared)
         && (core.leads() || core.adapter.chain_position().is_some())
         && !core.is_left_behind

@@ -235,8 +235,8 @@ pub trait Adapter: Send {
     /// See [`Raft::send_before_compaction`].
     fn send_before_compaction(&mut self) {}
 
-    /// Writes are waiting for a disk that seems to hang, even if the protocol itself would not wait for a sync.
-    fn await_deferred_sync(&mut self) {}
+    /// Says whether writes are waiting for a disk that seems to hang, even if the protocol itself would not wait for a sync.
+    fn set_awaits_disk(&mut self, _awaits_disk: bool) {}
 
     fn receive_raft(&mut self, _from: NodeId, _message: raft::Message, _fx: &mut Effects<'_>) {}
 

@@ -16,6 +16,7 @@ use keypact_shared::ids::SessionId;
 
 use super::{Freshness, Replica};
 use crate::memory::eviction::awaits_growth;
+use crate::memory::needs_entry_to_notice_hang;
 use crate::requests::waiters::{Client, Turn};
 use crate::scripts::may_exceed_limits;
 use crate::searches::can_ask_leader;
@@ -329,8 +330,9 @@ impl Replica {
     /// Whether the log must not grow before a checkpoint has advanced, or memory is released.
     #[inline]
     pub fn is_log_full(&self, shared: &Shared) -> bool {
-        self.storage.checkpoints.holds_back_log(&self.core.view, shared.options.config.tail_limit_bytes)
-            || self.account.is_paced
+        let awaits_checkpoint =
+            self.storage.checkpoints.holds_back_log(&self.core.view, shared.options.config.tail_limit_bytes);
+        (awaits_checkpoint && !needs_entry_to_notice_hang(&self.core, shared)) || self.account.is_paced
     }
 
     /// Whether writes must wait for the log or for evictions.

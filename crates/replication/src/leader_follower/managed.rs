@@ -96,8 +96,8 @@ pub struct Managed {
     extra_renewals: u32,
     stalled_renewals: u32,
     isolated_renewals: u32,
-    /// See [`Managed::await_deferred_sync`].
-    awaits_deferred_sync: bool,
+    /// See [`Managed::set_awaits_disk`].
+    awaits_disk: bool,
 }
 
 impl Protocol for Managed {
@@ -156,7 +156,6 @@ impl Protocol for Managed {
             Input::Durable(lsn) => {
                 if lsn > self.member.disk.durable {
                     self.stalled_renewals = 0;
-                    self.awaits_deferred_sync = false;
                 }
                 Input::Durable(lsn)
             }
@@ -219,7 +218,7 @@ impl Managed {
             extra_renewals: 0,
             stalled_renewals: 0,
             isolated_renewals: 0,
-            awaits_deferred_sync: false,
+            awaits_disk: false,
         }
     }
 
@@ -436,19 +435,18 @@ impl Managed {
         });
     }
 
-    /// Tells a leader that its host takes no writes until the disk responds. A deferred sync then counts towards a hung disk too.
+    /// Tells a leader whether its host takes no writes until the disk responds. That time counts towards a hung disk, also if the
+    /// leader's durability does not wait for a sync.
     #[doc(hidden)]
-    pub fn await_deferred_sync(&mut self) {
-        let disk = &self.member.disk;
-        self.awaits_deferred_sync =
-            self.member.durability == Durability::Deferred && disk.last_append > disk.durable;
+    pub fn set_awaits_disk(&mut self, awaits_disk: bool) {
+        self.awaits_disk = awaits_disk;
     }
 
-    /// Whether that sync is still outstanding, so that the timers must keep running.
+    /// Whether the host is waiting for its disk, so that the timers must keep running.
     #[doc(hidden)]
     #[must_use]
-    pub fn awaits_deferred_sync(&self) -> bool {
-        self.awaits_deferred_sync
+    pub fn awaits_disk(&self) -> bool {
+        self.awaits_disk
     }
 
     fn on_renew_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
@@ -458,7 +456,7 @@ impl Managed {
         if self.member.lacks_followers(context.now_ns, 2 * self.slow_ns()) {
             self.isolated_renewals = self.isolated_renewals.saturating_add(1);
         }
-        let is_stalled = self.member.needs_sync() || self.awaits_deferred_sync;
+        let is_stalled = self.member.needs_sync() || self.awaits_disk;
         self.stalled_renewals = if is_stalled { self.stalled_renewals + 1 } else { 0 };
         if self.stalled_renewals < DISK_HANG_RENEWALS.saturating_add(self.extra_renewals)
             || self.member.config.members.len() == 1

@@ -100,7 +100,7 @@ impl Leased for Managed {
     const HOLDS_MESSAGES: bool = false;
 
     fn idle_at(&self) -> Option<(u64, u64)> {
-        if self.awaits_deferred_sync() {
+        if self.awaits_disk() {
             return None;
         }
         self.only_renews().then(|| (self.member().epoch(), self.member().last().index))
@@ -236,8 +236,8 @@ impl Adapter for LeaderFollowerAdapter {
         self.member().staleness_ns(now_ns)
     }
 
-    fn await_deferred_sync(&mut self) {
-        self.host.protocol_mut().await_deferred_sync();
+    fn set_awaits_disk(&mut self, awaits_disk: bool) {
+        self.host.protocol_mut().set_awaits_disk(awaits_disk);
     }
 
     fn sync_need(&self) -> SyncNeed {
