@@ -7,7 +7,7 @@ use super::Connection;
 use super::classes::may_write;
 
 /// Which commands are held back, and until when.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pause {
     pub(crate) until_ns: u64,
     /// Reads too, not only writes.
@@ -42,3 +42,6 @@ impl Pause {
             && (self.is_total || table::find(name).is_some_and(|spec| spec.is_write()))
     }
 }
+
+#[cfg(test)]
+mod tests;
