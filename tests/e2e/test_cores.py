@@ -351,7 +351,7 @@ def test_nine_cores_serve_a_restricted_user_with_a_wrong_clock_and_a_host_down(m
     create(first, **KEYSPACES)
     assert first("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+@all", "-@admin") == "OK"
     with counting(cluster.nodes):
-        wait_until_safe(first)
+        wait_until_safe(first, "clock_skew")
         lost.kill()
         write_all([first, skewed], "down")
         for service in first, skewed:

@@ -27,8 +27,14 @@ def on_hosts(make_cluster, hosts, **options):
     return cluster.start()
 
 
-def wait_until_safe(node):
-    wait_for(lambda: status(node)["health"]["conditions"] == [] and node("KEYSPACE", "MOVES") == [], "no condition", 60)
+def wait_until_safe(node, *injected):
+    """Waits until nothing moves, and the only kinds of conditions are those that the test has injected."""
+
+    def is_safe():
+        kinds = {condition["kind"] for condition in status(node)["health"]["conditions"]}
+        return kinds == set(injected) and node("KEYSPACE", "MOVES") == []
+
+    wait_for(is_safe, f"no move, and the conditions {list(injected)}", 60)
 
 
 def write_all(nodes, value):
