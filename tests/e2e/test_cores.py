@@ -99,11 +99,13 @@ def counting(services):
         task = pool.submit(count)
         try:
             yield
+            wait_for(lambda: task.done() or all(acknowledged.values()), "an acknowledged increment of each counter")
         finally:
             stop.set()
     task.result()
     for key in KEYS:
-        wait_for(lambda key=key: is_counted(key), key)
+        expected = f"{key} to count {acknowledged[key]} acknowledged and at most {unknown[key]} other increments"
+        wait_for(lambda key=key: is_counted(key), expected)
 
 
 def test_the_cores_of_a_host_act_as_one_server(make_services, visit):  # noqa: F811
