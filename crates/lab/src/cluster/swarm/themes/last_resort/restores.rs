@@ -16,6 +16,7 @@ use keypact_migrate::backup::session::Session;
 use keypact_migrate::backup::{ranges, recover};
 use keypact_migrate::failure::Failure;
 use keypact_migrate::server::Server;
+use keypact_node::backup::FORMAT;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{Counters, Random, Violation};
@@ -220,15 +221,18 @@ impl Drill<'_> {
     /// Kills the command or crashes a node, before or after the keys are loaded. It then repeats the command if that is needed.
     fn restore_with_fault(&mut self, fault: Fault, bystander: Option<&str>) -> Result<(), Violation> {
         let replaces = self.only.is_some();
-        // The fault comes before the first request that has this word.
+        // The fault comes before the first request of the restore that has this word.
         let early_word = if replaces { "LOAD" } else { "DATABASE" };
         let word = self.cluster.random.pick(&["LOAD", "FINISH", "FINISH", early_word]);
         // An empty keyspace that exists needs no `LOAD`.
         let loads_nothing = !self.is_dropped && self.only.as_ref().is_some_and(|only| only.keys == 0);
         let word = if loads_nothing { "FINISH" } else { word };
         let mut tool = self.cluster.start(self.program(replaces));
-        let exit = self.cluster.advance(&mut tool, Some(word))?;
-        require(exit.is_none(), "tool-succeeds", || format!("the restore has ended before {word}"))?;
+        // The request that names the format begins the restore. The earlier ones test permissions, with the same words.
+        for awaited in [FORMAT, word] {
+            let exit = self.cluster.advance(&mut tool, Some(awaited))?;
+            require(exit.is_none(), "tool-succeeds", || format!("the restore has ended before {awaited}"))?;
+        }
         self.cluster.log(&format!("(the next request has {word})"));
         let node = self.cluster.any_node();
         if fault == Fault::Crash {
