@@ -152,6 +152,20 @@ def test_a_restore_that_lacks_a_later_command_changes_nothing(node, tmp_path, la
         assert run(c, "SELECT 1", "GET cart:1") == ["OK", b"v"]
 
 
+@pytest.mark.parametrize("limited", ["keyspace|alter", "keyspace|drop"])
+def test_a_user_who_may_change_only_one_database_restores_into_a_swapped_cluster(node, tmp_path, limited):
+    """The restore first swaps both keyspaces back to database 0."""
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE cart", "SET cart:1 v")
+        before = policies(node)
+        node.cli("backup", tmp_path)
+        run(c, "FLUSHALL", "SWAPDB 0 1")
+        rules = ("on", ">secret", "+backup", "+keyspace", "+swapdb", f"-{limited}", f"(+{limited} db=0)")
+        assert c("ACL", "SETUSER", "ada", *rules) == "OK"
+        node.cli("restore", tmp_path, "--user", "ada", "--password", "secret")
+        assert (c("GET", "cart:1"), policies(node)) == (b"v", before)
+
+
 def test_a_restore_that_needs_a_swap_changes_nothing_with_local_scans(node, tmp_path):
     with node.connect() as c:
         run(c, "SET key v", "SWAPDB 0 1")
@@ -160,6 +174,20 @@ def test_a_restore_that_needs_a_swap_changes_nothing_with_local_scans(node, tmp_
         done = node.cli("restore", tmp_path, check=False)
         assert done.returncode == 2 and "SWAPDB is not allowed" in done.stderr, done.stderr
         assert c("DBSIZE") == 0 and "Nothing was restored" in done.stderr
+
+
+def test_the_probes_of_permissions_finish_no_restore(node, tmp_path):
+    """`keypact restore` sends these before it begins. Their own connection may have begun a restore earlier."""
+    back_up_strings(node, tmp_path, count=10)
+    probes = [("BACKUP", "RESTORE", ""), ("BACKUP", "FINISH"), ("BACKUP", "LOAD", "")]
+    with node.connect() as owner, node.connect() as other:
+        run(owner, "FLUSHALL", f"BACKUP RESTORE {FORMAT}")
+        assert all(other(*probe).startswith("ERR") for probe in probes)
+        run(owner, ("BACKUP", "LOAD", ""))
+        assert all(owner(*probe).startswith("ERR") for probe in probes)
+    assert node("GET", "key:1").startswith("LOADING")
+    node.cli("restore", tmp_path)
+    assert node("DBSIZE") == 10
 
 
 @pytest.mark.parametrize("replication", ["raft", "gossip"])

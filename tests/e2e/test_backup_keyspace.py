@@ -78,6 +78,30 @@ def test_a_user_who_may_alter_only_one_database_restores_a_missing_keyspace(node
         assert (c("GET", "cart:1"), policies(node)) == (b"v", before)
 
 
+@pytest.mark.parametrize("lacking", ["backup|load", "backup|finish"])
+def test_a_restore_that_lacks_a_later_step_replaces_nothing(node, tmp_path, lacking):
+    restore = ("restore", tmp_path, "--keyspace", "cart", "--replace", "--user", "ada", "--password", "secret")
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE cart", "SET cart:1 old")
+        node.cli("backup", tmp_path)
+        run(c, "SET cart:1 new", f"ACL SETUSER ada on >secret +backup -{lacking}")
+        done = node.cli(*restore, check=False)
+        assert done.returncode == 2 and f"'{lacking}'" in done.stderr, done.stderr
+        assert c("GET", "cart:1") == b"new" and "Nothing was restored" in done.stderr, done.stderr
+        run(c, f"ACL SETUSER ada +{lacking}")
+        node.cli(*restore)
+        assert c("GET", "cart:1") == b"old"
+
+
+def test_an_empty_keyspace_is_restored_without_the_permission_to_load(node, tmp_path):
+    with node.connect() as c:
+        run(c, "KEYSPACE CREATE cart", "SET other v")
+        node.cli("backup", tmp_path)
+        run(c, "SET cart:1 new", "ACL SETUSER ada on >secret +backup -backup|load")
+        node.cli("restore", tmp_path, "--keyspace", "cart", "--replace", "--user", "ada", "--password", "secret")
+        assert c("MGET", "cart:1", "other") == [None, b"v"]
+
+
 def test_a_keyspace_goes_back_in_time_while_the_others_serve(cluster, tmp_path):
     first, second, third = cluster.nodes
     stop, counts = threading.Event(), []

@@ -62,7 +62,7 @@ impl<'a> Contents<'a> {
         self.stream(["restoring", "restoring more keys"], layout, send)
     }
 
-    /// Visits the keys and tokens that a restore of everything would send.
+    /// Visits the keys and tokens that the restore would send to a cluster with the backup's keyspaces.
     pub(super) fn inspect(&self, visit: &mut dyn FnMut(&Data<'_>)) -> Result<(), Error> {
         let (layout, mut records) = (Layout::new(self.keyspaces()), Records::default());
         let result = self.stream(["checking keys", "checking more keys"], &layout, &mut |bytes| {

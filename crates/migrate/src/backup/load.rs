@@ -49,7 +49,7 @@ impl Load<'_> {
             if attempt == 1 {
                 self.check_gossip_prefixes(&plan)?;
             }
-            let checked = if attempt == 1 { check_commands(session, &plan) } else { Ok(()) };
+            let checked = if attempt == 1 { self.check_commands(session, &plan, &info) } else { Ok(()) };
             let result = match checked.and_then(|()| self.begin(session)) {
                 Ok(()) => self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)),
                 Err(error) if attempt == 1 && is_refused_outright(&error) => {
@@ -100,6 +100,31 @@ impl Load<'_> {
              another replication with `KEYSPACE ALTER`",
             obstacles.join(", ")
         )))
+    }
+
+    /// Fails if the node would refuse a later command, since the keys would then be deleted and the cluster would stay closed.
+    fn check_commands(&self, session: &mut Session, plan: &Plan, cluster: &Info) -> Result<(), Error> {
+        for probe in probes(plan, &cluster.keyspaces) {
+            check_allowed(session, &probe)?;
+        }
+        // A node counts arguments before it checks permissions, so these two probes must be valid commands. They act only on the restore
+        // of their own connection.
+        detach(session)?;
+        check_allowed(session, &[b"BACKUP", b"FINISH"])?;
+        match check_allowed(session, &[b"BACKUP", b"LOAD", b""]) {
+            Err(Error::Refused(_)) if !self.needs_load(plan)? => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Whether the restore sends `BACKUP LOAD`. That of an existing keyspace does not if the backup has nothing for it.
+    fn needs_load(&self, plan: &Plan) -> Result<bool, Error> {
+        if !plan.before_loading.is_empty() {
+            return Ok(true);
+        }
+        let mut has_data = false;
+        self.contents.inspect(&mut |_| has_data = true)?;
+        Ok(has_data)
     }
 
     fn explain(&self, error: Error, plan: &Plan) -> Failure {
@@ -161,21 +186,23 @@ impl Load<'_> {
     }
 }
 
-/// Fails if the node would refuse a kind of command that the plan needs, since the cluster would then stay closed.
+/// One command of each kind in the plan, with an argument that makes it fail without an effect.
 ///
-/// A node checks permissions before arguments, so each kind is sent once with an argument that makes it fail without an effect.
-fn check_commands(session: &mut Session, plan: &Plan) -> Result<(), Error> {
+/// The permission to alter or drop a keyspace can depend on its database. So a probe names only a keyspace that is `present`, and that no
+/// earlier command of the plan drops or swaps. For any other, a refusal now would not predict one later.
+fn probes<'a>(plan: &'a Plan, present: &[Keyspace]) -> Vec<Vec<&'a [u8]>> {
     let mut probes: Vec<Vec<&[u8]>> = Vec::new();
-    let is_created = |name: &[u8]| plan.before_loading.iter().any(|it| it[0] == b"CREATE" && it[1] == name);
+    let mut untouched: Vec<&Keyspace> = present.iter().collect();
     for command in plan.before_loading.iter().chain(&plan.after_loading) {
         let (kind, subject) = (command[0].as_slice(), command[1].as_slice());
-        // The permission may depend on the keyspace's database, which the node knows only after the creation.
-        if kind == b"ALTER" && is_created(subject) {
+        let mut probe = vec![b"KEYSPACE".as_slice(), kind, subject, b"-1".as_slice()];
+        if kind == b"SWAPDB" {
+            probe.remove(0);
+            untouched.retain(|it| !command.contains(&it.database.to_string().into_bytes()));
+        } else if kind != b"CREATE" && untouched.iter().all(|it| it.name.as_bytes() != subject) {
             continue;
-        }
-        let mut probe = vec![kind, subject, b"-1".as_slice()];
-        if kind != b"SWAPDB" {
-            probe.insert(0, b"KEYSPACE".as_slice());
+        } else if kind == b"DROP" {
+            untouched.retain(|it| it.name.as_bytes() != subject);
         }
         if !probes.iter().any(|earlier| earlier[..2] == probe[..2]) {
             probes.push(probe);
@@ -184,16 +211,30 @@ fn check_commands(session: &mut Session, plan: &Plan) -> Result<(), Error> {
     if plan.awaits_moves {
         probes.push(vec![b"KEYSPACE".as_slice(), b"MOVES".as_slice()]);
     }
-    for probe in probes {
-        match session.call(&probe) {
-            // A node with `local_scans` swaps no databases.
-            Err(Error::Refused(reply))
-                if reply.code != "NOPERM" && !reply.message.starts_with("SWAPDB is not allowed") => {}
-            Err(error) => return Err(error),
-            Ok(_) => {}
-        }
+    probes
+}
+
+/// Makes sure that the connection has no restore, even if the caller has used it for one. An unfinished restore stays unfinished.
+fn detach(session: &mut Session) -> Result<(), Error> {
+    // The node refuses the format, and a refused step ends its connection's restore.
+    match session.call(&[b"BACKUP", b"RESTORE", b""]) {
+        Err(error) if error.has_code("ERR") => Ok(()),
+        Err(error) => Err(error),
+        Ok(_) => Err(Error::Unexpected),
     }
-    Ok(())
+}
+
+/// Fails if the node does not allow the command at all. A node checks permissions first, so other refusals say that it does.
+fn check_allowed(session: &mut Session, probe: &[&[u8]]) -> Result<(), Error> {
+    match session.call(probe) {
+        // A node with `local_scans` swaps no databases.
+        Err(Error::Refused(reply))
+            if reply.code != "NOPERM" && !reply.message.starts_with("SWAPDB is not allowed") =>
+        {
+            Ok(())
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Whether `BACKUP RESTORE` has certainly begun nothing, for a reason that [`Load::explain`] has no words of its own for.
