@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 
+use clap::builder::StyledStr;
 use keypact_data::glob;
 use keypact_node::internal::sorted::SortedSet;
 use strsim::{jaro_winkler, osa_distance};
@@ -93,14 +94,19 @@ impl Definitions {
     }
 
     fn add_command(&mut self, top_level: &str, command: &clap::Command) {
-        command.get_after_help().iter().for_each(|help| self.add_variables_in(&help.to_string()));
+        command.get_after_help().iter().for_each(|help| self.add_variables_in_help(help));
         for argument in command.get_arguments() {
             argument.get_env().iter().for_each(|name| self.add_variables_in(&name.to_string_lossy()));
-            argument.get_help().iter().for_each(|help| self.add_variables_in(&help.to_string()));
+            argument.get_help().iter().for_each(|help| self.add_variables_in_help(help));
             let flag = argument.get_long().filter(|_| !argument.is_hide_set());
             self.flags.extend(flag.map(|flag| (top_level.to_owned(), flag.to_owned())));
         }
         command.get_subcommands().for_each(|inner| self.add_command(top_level, inner));
+    }
+
+    /// Reads the text as it is stored. It has no styles, and stripping them would take longer than the rest of a command's start.
+    fn add_variables_in_help(&mut self, help: &StyledStr) {
+        self.add_variables_in(&help.ansi().to_string());
     }
 
     fn add_variables_in(&mut self, text: &str) {
