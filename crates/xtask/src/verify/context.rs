@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use super::simulator::Simulator;
+use super::simulator::{Controls, Simulator};
 use super::sources::{Inputs, Sources};
 use crate::binary::Choice;
 use crate::e2e::{Python, Suite};
@@ -20,6 +20,8 @@ pub(super) struct Context<'a> {
     pub(super) long: bool,
     /// The sources when the run began.
     pub(super) sources: Sources,
+    /// The control runs of the test binary.
+    pub(super) controls: Controls,
     choice: Choice,
     test_binary: Built<PathBuf>,
     release_binary: Built<PathBuf>,
@@ -66,6 +68,7 @@ impl<'a> Context<'a> {
             repository,
             long,
             sources: Sources::read(repository, &choice)?,
+            controls: Controls::default(),
             choice,
             test_binary: Built::new(),
             release_binary: Built::new(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::simulator::Simulator;
+use super::simulator::{Controls, Simulator};
 use crate::process::{Failure, none_found, read_file, write_file};
 use crate::repository::Repository;
 
@@ -79,9 +79,10 @@ pub(super) fn rewrite(
     let mut seeds = PlantSeeds::read(repository)?;
     seeds.0.retain(|name, _| plants.iter().any(|plant| plant.name == *name));
     plants.retain(|plant| names.is_empty() || names.contains(&plant.name) || names.contains(&plant.scenario));
+    let controls = Controls::default();
     let mut missed = Vec::new();
     for plant in plants {
-        match simulator.catch(&plant, seeds.first(&plant.name)) {
+        match simulator.catch(&plant, seeds.first(&plant.name), &controls) {
             Ok(violation) => {
                 println!("{}: {violation}", plant.name);
                 seeds.0.insert(plant.name, violation.seed);

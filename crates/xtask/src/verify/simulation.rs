@@ -74,7 +74,7 @@ pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
         let gate_seed = recorded.first(&plant.name);
         Unit::seeded(format!("plants/{}/{}", plant.scenario, plant.name), move |context, fresh| {
             let first = if context.long { fresh } else { gate_seed };
-            let violation = context.simulator()?.catch(&plant, first)?;
+            let violation = context.simulator()?.catch(&plant, first, &context.controls)?;
             Ok(format!("attempt {}, {violation}", violation.seed - first + 1))
         })
         .depending_on(inputs(context, is_library))

@@ -1,9 +1,10 @@
 //! Calls the simulator as users do, by `keypact sim .. --json`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -53,6 +54,22 @@ pub(super) struct Listed {
     pub(super) scenario: String,
 }
 
+/// The control runs that have passed: single seeds without an injected bug. Many bugs share a seed, which needs to run only once.
+#[derive(Default)]
+pub(super) struct Controls(Mutex<BTreeSet<(String, u64)>>);
+
+impl Controls {
+    fn check(&self, simulator: &Simulator, scenario: &str, seed: u64) -> Result<(), Failure> {
+        let passed = || self.0.lock().expect("nothing panics with the lock");
+        let control = (scenario.to_string(), seed);
+        if !passed().contains(&control) {
+            simulator.sweep(scenario, seed..seed + 1)?;
+            passed().insert(control);
+        }
+        Ok(())
+    }
+}
+
 /// One binary's simulator.
 pub(super) struct Simulator<'a> {
     repository: &'a Repository,
@@ -92,13 +109,18 @@ impl<'a> Simulator<'a> {
 
     /// Returns the violation of the lowest seed from `first` on that catches an injected bug. Fails if that seed also fails
     /// without the bug, because it has then found a real fault, and shows nothing about the injected one.
-    pub(super) fn catch(&self, plant: &Listed, first: u64) -> Result<Violation, Failure> {
+    pub(super) fn catch(
+        &self,
+        plant: &Listed,
+        first: u64,
+        controls: &Controls,
+    ) -> Result<Violation, Failure> {
         // A recorded seed usually catches the bug. In a batch, the other threads would meanwhile run further seeds in vain.
         let further = batches(first + 1..first + PLANT_SEEDS, PLANT_BATCH);
         for seeds in std::iter::once(first..first + 1).chain(further) {
             let violations = self.report("--plant", &plant.name, &seeds)?.violations;
             if let Some(violation) = violations.into_iter().min_by_key(|violation| violation.seed) {
-                let control = self.sweep(&plant.scenario, violation.seed..violation.seed + 1);
+                let control = controls.check(self, &plant.scenario, violation.seed);
                 control.map_err(|failure| Failure::found(format!("fails without the bug too: {failure}")))?;
                 return Ok(violation);
             }
@@ -184,11 +206,15 @@ mod tests {
         ];
         let scratch = Scratch::new();
         for (body, expected) in rows {
-            let said =
-                match Simulator::optimized(&scratch.repository, &scratch.script(&body)).catch(&bug(), 5) {
-                    Ok(violation) => violation.to_string(),
-                    Err(failure) => failure.to_string(),
-                };
+            let binary = scratch.script(&body);
+            let said = match Simulator::optimized(&scratch.repository, &binary).catch(
+                &bug(),
+                5,
+                &Controls::default(),
+            ) {
+                Ok(violation) => violation.to_string(),
+                Err(failure) => failure.to_string(),
+            };
             assert!(said.contains(expected), "{body}: {said}");
         }
     }
@@ -199,7 +225,7 @@ mod tests {
         let (repository, binary) = (&scratch.repository, &scratch.script("exec sleep 1000"));
         let simulator =
             Simulator { repository, binary, hang: Duration::from_millis(200), hang_per_seed: Duration::ZERO };
-        let failure = simulator.catch(&bug(), 1).unwrap_err();
+        let failure = simulator.catch(&bug(), 1, &Controls::default()).unwrap_err();
         assert!(matches!(failure, Failure::TooLong { .. }), "{failure}");
     }
 

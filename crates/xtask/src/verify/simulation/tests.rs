@@ -141,6 +141,19 @@ fn the_search_for_a_bug_starts_at_its_recorded_seed() {
 }
 
 #[test]
+fn a_control_run_is_repeated_only_if_it_has_failed() {
+    let scratch = scratch();
+    for (body, expected) in [
+        ("[ $2 != --plant ] || violate", &["new 1..2", "swarm 1..2", "new 1..2"][..]),
+        ("violate", &["new 1..2", "swarm 1..2", "new 1..2", "swarm 1..2"]),
+    ] {
+        let gate = context(&scratch, false, body);
+        run(&gate, &plants(&gate).unwrap(), "new");
+        assert_eq!(run(&gate, &plants(&gate).unwrap(), "new").1, expected);
+    }
+}
+
+#[test]
 fn rewriting_records_the_catching_seeds() {
     let scratch = scratch();
     let rewrite = |body, names: &[String]| {
