@@ -1,5 +1,6 @@
 //! The gate: `verify` without `--long`. It runs the chosen steps to the end, whatever fails on the way.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -8,11 +9,11 @@ use super::sources::Inputs;
 use super::{Context, Options, STEPS, Step};
 use crate::process::{Failure, write_file};
 
-/// The end-to-end tests leave the CPUs partly idle, so these steps run meanwhile, at the lowest priority. None of them measures time.
-/// They start in this order. `seeds` uses all CPUs, so it comes last, and two steps that need Cargo's lock are not neighbours.
-const BACKGROUND_STEPS: [&str; 7] = ["clippy", "plants", "api", "budget", "claims", "determinism", "seeds"];
-/// Most of those steps use one CPU.
-const BACKGROUND_THREADS: usize = 2;
+/// The other steps leave the CPUs partly idle, so these run meanwhile, at the lowest priority. None of them measures time.
+/// They start in this order, as soon as the test binary is built. `seeds` uses all CPUs, so it comes last.
+const SIMULATING_STEPS: [&str; 5] = ["plants", "budget", "claims", "determinism", "seeds"];
+/// These run in the background too. They hold Cargo's lock, so they start with `e2e`, when no other step needs it.
+const COMPILING_STEPS: [&str; 2] = ["clippy", "api"];
 /// The table, below the target directory. It is rewritten after each step, so an interrupted run leaves one too.
 const TABLE_FILE: &str = "verify/times.txt";
 const UNCHANGED: &str = "passed before on the same library sources";
@@ -38,26 +39,40 @@ struct Gate<'a> {
     outcomes: Mutex<Vec<Outcome>>,
 }
 
+/// Steps that wait for a background thread.
+struct Queue<'a> {
+    /// The builds that precede the steps, at the normal priority. Whichever step needs one reports its failure.
+    build: fn(&Context),
+    steps: Mutex<VecDeque<&'a Step>>,
+}
+
+impl<'a> Queue<'a> {
+    /// Removes the steps with these names from `steps`, and queues them in the order of the names.
+    fn take(steps: &mut Vec<&'a Step>, names: &[&str], build: fn(&Context)) -> Queue<'a> {
+        let take = |name: &&str| steps.extract_if(.., |step| step.name == *name).next();
+        Queue { build, steps: Mutex::new(names.iter().filter_map(take).collect()) }
+    }
+
+    fn next(&self) -> Option<&'a Step> {
+        self.steps.lock().expect("no step panics").pop_front()
+    }
+}
+
 /// Runs the chosen steps, prints the table, and fails if any step did.
 pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let gate = Gate { context, outcomes: Mutex::default() };
     // A step of the long run is an error if it was asked for by name, and otherwise no part of the gate.
     let is_chosen =
         |step: &&Step| options.has_step(step.name) && !(step.is_long_only() && options.only.is_empty());
-    let position = |step: &Step| BACKGROUND_STEPS.iter().position(|name| *name == step.name);
-    let (mut background, foreground): (Vec<&Step>, Vec<&Step>) =
-        STEPS.iter().filter(is_chosen).partition(|step| options.has_step("e2e") && position(step).is_some());
-    background.sort_by_key(|step| position(step));
-    for step in foreground {
-        let start = Instant::now();
-        if step.name == "e2e" {
-            // These builds come first, because a background step would hold cargo's lock. The step reports a failure.
-            // The optimized build has another lock, so the background steps use the CPU that its last crates leave idle.
-            let _ = context.debug_binary().and(context.current_suite());
-            gate.run_with_background(step, start, &background);
-        } else {
-            gate.run_step(step, start);
-        }
+    let mut steps: Vec<&Step> = STEPS.iter().filter(is_chosen).collect();
+    if options.has_step("e2e") {
+        let simulating = Queue::take(&mut steps, &SIMULATING_STEPS, |context| drop(context.test_binary()));
+        // `e2e` needs these builds, and would otherwise wait for the lock.
+        let build = |context: &Context| drop(context.debug_binary().and(context.current_suite()));
+        let compiling = Queue::take(&mut steps, &COMPILING_STEPS, build);
+        gate.run_with_background(&steps, &simulating, &compiling);
+    } else {
+        steps.iter().for_each(|step| gate.run_step(step, Instant::now()));
     }
     let outcomes = gate.outcomes.into_inner().expect("no step panics");
     print!("\n{}", table(&outcomes));
@@ -71,24 +86,32 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
 }
 
 impl Gate<'_> {
-    fn run_with_background(&self, step: &Step, start: Instant, background: &[&Step]) {
-        let waiting = Mutex::new(background.iter());
-        let next = || waiting.lock().expect("no step panics").next();
-        let work = || {
-            // On Linux this applies to the calling thread, and to the programs that it starts.
-            if let Err(error) = rustix::process::nice(19) {
-                eprintln!("warning: the background steps keep their priority: {error}");
-            }
-            while let Some(step) = next() {
-                self.run_step(step, Instant::now());
-            }
-        };
+    fn run_with_background<'a>(&self, foreground: &[&Step], simulating: &Queue<'a>, compiling: &Queue<'a>) {
         std::thread::scope(|scope| {
-            for _ in 0..BACKGROUND_THREADS {
-                scope.spawn(work);
+            scope.spawn(|| {
+                (simulating.build)(self.context);
+                self.run_at_lowest_priority(&[simulating]);
+            });
+            for step in foreground {
+                let start = Instant::now();
+                if step.name == "e2e" {
+                    (compiling.build)(self.context);
+                    scope.spawn(|| self.run_at_lowest_priority(&[compiling, simulating]));
+                }
+                self.run_step(step, start);
             }
-            self.run_step(step, start);
         });
+    }
+
+    /// Empties the queues in their order.
+    fn run_at_lowest_priority(&self, queues: &[&Queue]) {
+        // On Linux this applies to the calling thread, and to the programs that it starts.
+        if let Err(error) = rustix::process::nice(19) {
+            eprintln!("warning: the background steps keep their priority: {error}");
+        }
+        while let Some(step) = queues.iter().find_map(|queue| queue.next()) {
+            self.run_step(step, Instant::now());
+        }
     }
 
     fn run_step(&self, step: &Step, start: Instant) {
@@ -177,10 +200,13 @@ mod tests {
     use crate::verify::scratch::Scratch;
     use crate::verify::unit::Unit;
 
-    /// Runs the first step with the others in the background, and returns the recorded table without its times.
+    /// Runs the steps as the whole gate does, and returns the recorded table without its times.
     fn rows(scratch: &Scratch, steps: &[&Step]) -> Vec<String> {
         let gate = Gate { context: &scratch.context(false, None), outcomes: Mutex::default() };
-        gate.run_with_background(steps[0], Instant::now(), &steps[1..]);
+        let mut steps = steps.to_vec();
+        let simulating = Queue::take(&mut steps, &SIMULATING_STEPS, |_| ());
+        let compiling = Queue::take(&mut steps, &COMPILING_STEPS, |_| ());
+        gate.run_with_background(&steps, &simulating, &compiling);
         let table = std::fs::read_to_string(scratch.repository.target.join(TABLE_FILE)).unwrap();
         let mut rows: Vec<String> =
             table.lines().skip(1).map(|row| format!("{} {}", row[..12].trim(), &row[23..])).collect();
@@ -191,13 +217,19 @@ mod tests {
     #[test]
     fn background_steps_have_the_lowest_priority_and_report_whatever_fails() {
         let fails = Step { name: "e2e", about: "", units: One(|_| Err(Failure::found("first\nsecond"))) };
-        let nice = Step { name: "nice", about: "", units: One(|c| Task::new(c.repository, "nice").output()) };
+        let nice = |name| Step { name, about: "", units: One(|c| Task::new(c.repository, "nice").output()) };
         let long = Step { name: "long", about: "", units: LongOnly(|_| panic!("it must not run")) };
         assert_eq!(
-            rows(&Scratch::new(), &[&fails, &nice, &long]),
-            ["e2e FAILED   e2e: first", "long FAILED   this step runs only with --long", "nice ok       19"]
+            rows(&Scratch::new(), &[&nice("clippy"), &fails, &nice("plants"), &long]),
+            [
+                "clippy ok       19",
+                "e2e FAILED   e2e: first",
+                "long FAILED   this step runs only with --long",
+                "plants ok       19"
+            ]
         );
-        assert!(BACKGROUND_STEPS.iter().all(|name| STEPS.iter().any(|step| step.name == *name)));
+        let mut background = SIMULATING_STEPS.iter().chain(&COMPILING_STEPS);
+        assert!(background.all(|name| STEPS.iter().any(|step| step.name == *name)));
     }
 
     #[test]
