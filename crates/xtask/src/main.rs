@@ -73,6 +73,14 @@ enum TaskName {
         #[command(flatten)]
         choice: Choice,
     },
+    /// Finds the seeds that raise the coverage counters which the gate's own seeds leave at zero, and records them for the gate.
+    #[command(after_help = "Examples:\n  cargo xtask rare-seeds\n  cargo xtask rare-seeds swarm")]
+    RareSeeds {
+        /// Only these scenarios.
+        names: Vec<String>,
+        #[command(flatten)]
+        choice: Choice,
+    },
     /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
     #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k backup")]
     E2e {
@@ -173,6 +181,7 @@ fn run(task: &TaskName) -> Result<ExitCode, Failure> {
         TaskName::Sim { more } => return simulate(&repository, more),
         TaskName::Api => verify::record_api(&repository)?,
         TaskName::Seeds { names, choice } => verify::rewrite_seeds(&repository, choice, names)?,
+        TaskName::RareSeeds { names, choice } => verify::rewrite_rare_seeds(&repository, choice, names)?,
         TaskName::Dist(options) => drop(dist::build(&repository, options)?),
         TaskName::Notices(options) => dist::notices::write(&repository, options)?,
         TaskName::Pgo => println!("{}", dist::pgo::build(&repository)?.display()),

@@ -19,6 +19,7 @@ mod patterns;
 mod platforms;
 mod programs;
 mod purity;
+mod rare_seeds;
 mod requests;
 #[cfg(test)]
 mod scratch;
@@ -321,6 +322,16 @@ pub(crate) fn rewrite_seeds(
 ) -> Result<(), Failure> {
     let binary = choice.or_build(repository, Build::Test)?;
     seeds::rewrite(repository, &Simulator::optimized(repository, &binary), names)
+}
+
+/// Rewrites the gate's seeds for the rare situations of the scenarios that `names` selects.
+pub(crate) fn rewrite_rare_seeds(
+    repository: &Repository,
+    choice: &Choice,
+    names: &[String],
+) -> Result<(), Failure> {
+    let binary = choice.or_build(repository, Build::Test)?;
+    rare_seeds::rewrite(repository, &Simulator::optimized(repository, &binary), names)
 }
 
 #[cfg(test)]

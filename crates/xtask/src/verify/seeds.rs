@@ -1,6 +1,7 @@
 //! The checked-in seeds in `crates/xtask/seeds`, and `cargo xtask seeds`, which rewrites those of the injected bugs.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::simulator::{Controls, Simulator};
 use crate::process::{Failure, none_found, read_file, write_file};
@@ -13,6 +14,9 @@ const PLANTS_HEADER: &str = "\
 # `cargo xtask seeds` rewrites this file with seeds that catch the bugs.
 ";
 
+/// While a coverage counter is zero, the gate runs further seeds, up to this multiple of its count.
+const COVERAGE_ROUNDS: u64 = 5;
+
 /// A row of the scenarios' file, which explains the columns.
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
@@ -21,6 +25,18 @@ pub(super) struct Scenario {
     pub(super) first_seed: u64,
     pub(super) gate_seeds: u64,
     pub(super) long_seeds: u64,
+}
+
+impl Scenario {
+    /// The seeds that the gate always runs.
+    pub(super) fn gate_range(&self) -> Range<u64> {
+        self.first_seed..self.first_seed + self.gate_seeds
+    }
+
+    /// The seeds that it may add while a coverage counter is zero.
+    pub(super) fn further_range(&self) -> Range<u64> {
+        self.gate_range().end..self.first_seed + COVERAGE_ROUNDS * self.gate_seeds
+    }
 }
 
 /// Reads the scenarios' file. Fails if it lacks a scenario that `simulator` has.
@@ -47,11 +63,7 @@ pub(super) struct PlantSeeds(BTreeMap<String, u64>);
 
 impl PlantSeeds {
     pub(super) fn read(repository: &Repository) -> Result<PlantSeeds, Failure> {
-        let rows = read_rows(repository, PLANTS_FILE, |columns| match *columns {
-            [name, seed] => Some((name.to_string(), seed.parse().ok()?)),
-            _ => None,
-        })?;
-        Ok(PlantSeeds(rows.into_iter().collect()))
+        Ok(PlantSeeds(read_rows(repository, PLANTS_FILE, name_and_seed)?.into_iter().collect()))
     }
 
     pub(super) fn first(&self, plant: &str) -> u64 {
@@ -95,8 +107,15 @@ pub(super) fn rewrite(
     none_found(missed)
 }
 
+pub(super) fn name_and_seed(columns: &[&str]) -> Option<(String, u64)> {
+    match *columns {
+        [name, seed] => Some((name.to_string(), seed.parse().ok()?)),
+        _ => None,
+    }
+}
+
 /// Parses each line that is neither blank nor a comment, from its whitespace-separated columns.
-fn read_rows<T>(
+pub(super) fn read_rows<T>(
     repository: &Repository,
     file: &str,
     parse: impl Fn(&[&str]) -> Option<T>,

@@ -4,14 +4,13 @@ use std::ops::Range;
 
 use super::Context;
 use super::coverage::Coverage;
+use super::rare_seeds::RareSeeds;
 use super::seeds::{self, PlantSeeds, Scenario};
 use super::simulator::batches;
 use super::sources::Inputs;
 use super::unit::{Passed, Unit};
 use crate::process::Failure;
 
-/// While a coverage counter is zero, the gate runs further seeds, up to this multiple of its count.
-const COVERAGE_ROUNDS: u64 = 5;
 /// The seeds of one unit of a long run.
 const LIBRARY_BATCH: u64 = 1_000;
 const NODE_BATCH: u64 = 200;
@@ -34,11 +33,14 @@ pub(super) fn seeds(context: &Context) -> Result<Vec<Unit>, Failure> {
     Ok(scenarios.into_iter().map(unit).collect())
 }
 
-/// Any change to the code may alter what a seed does, so a rare situation gets further seeds before it counts as lost.
+/// Any change to the code may alter what a seed does. So if the recorded seeds miss a rare situation, it gets further ones before it
+/// counts as lost.
 fn sweep_gate_seeds(context: &Context, scenario: &Scenario) -> Result<String, Failure> {
-    let Scenario { first_seed, gate_seeds, .. } = *scenario;
+    let recorded = RareSeeds::read(context.repository)?;
+    let rare = recorded.of(&scenario.name).map(|seed| seed..seed + 1);
+    let further = batches(scenario.further_range(), scenario.gate_seeds);
     let mut total = Coverage::default();
-    for seeds in batches(first_seed..first_seed + COVERAGE_ROUNDS * gate_seeds, gate_seeds) {
+    for seeds in std::iter::once(scenario.gate_range()).chain(rare).chain(further) {
         total.add(&context.simulator()?.sweep(&scenario.name, seeds)?);
         if total.missing(false).next().is_none() {
             break;

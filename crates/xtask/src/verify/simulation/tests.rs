@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::verify::ledger::Ledger;
+use crate::verify::rare_seeds;
 use crate::verify::scratch::Scratch;
 use crate::verify::seeds::{PLANTS_FILE, SCENARIOS_FILE};
 
@@ -30,6 +31,7 @@ fn scratch() -> Scratch {
     let scratch = Scratch::new();
     scratch.write(SCENARIOS_FILE, "# comment\n\nraft library 1 20 1000\nswarm node 100 10 500\n");
     scratch.write(PLANTS_FILE, "gone 9\nold 40\n");
+    scratch.write(rare_seeds::FILE, "raft 77\n");
     scratch
 }
 
@@ -63,6 +65,38 @@ fn the_gate_runs_its_seeds_and_more_only_for_a_missing_counter() {
         let (summary, calls) = run(&context, &seeds(&context).unwrap(), "swarm");
         assert_eq!((&*summary, &*calls[0], calls.len()), (expected, "swarm 100..110", rounds), "{body}");
     }
+}
+
+#[test]
+fn the_gate_tries_the_recorded_rare_seeds_before_further_batches() {
+    let rows = [
+        ("[ $seeds = 135..136 ] || rare=0", "12 seeds", &["100..110", "123..124", "135..136"][..]),
+        ("[ $seeds = 110..120 ] || rare=0", "22 seeds", &["100..110", "123..124", "135..136", "110..120"]),
+        ("rare=0; ! is_one_seed || violate", "FAILED seed 123", &["100..110", "123..124"]),
+    ];
+    let scratch = scratch();
+    scratch.write(rare_seeds::FILE, "raft 77\nswarm 123\nswarm 135\n");
+    for (body, expected, ranges) in rows {
+        let context = context(&scratch, false, body);
+        let (summary, calls) = run(&context, &seeds(&context).unwrap(), "swarm");
+        assert!(summary.starts_with(expected), "{body}: {summary}");
+        assert_eq!(calls, Vec::from_iter(ranges.iter().map(|range| format!("swarm {range}"))));
+    }
+}
+
+#[test]
+fn only_a_seed_that_raises_a_missing_counter_is_recorded_as_rare() {
+    let scratch = scratch();
+    let rewrite = |body, name: &str| {
+        let context = context(&scratch, false, body);
+        let result = rare_seeds::rewrite(&scratch.repository, &context.simulator().unwrap(), &[name.into()]);
+        let text = std::fs::read_to_string(scratch.repository.root.join(rare_seeds::FILE)).unwrap();
+        (result.is_ok(), text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join(", "))
+    };
+    assert_eq!(rewrite("", "typo"), (false, "raft 77".into()));
+    assert_eq!(rewrite("[ ${seeds%..*} -ge 123 ] || rare=0", "swarm"), (true, "raft 77, swarm 123".into()));
+    assert_eq!(rewrite("rare=0", "swarm"), (false, "raft 77, swarm 123".into()));
+    assert_eq!(rewrite("pair=0", "swarm"), (true, "raft 77".into()));
 }
 
 #[test]
