@@ -95,7 +95,7 @@ def test_a_backup_leaves_its_regions_only_on_request(make_cluster, tmp_path):
     assert [node("GET", "people:1") for node in (same, other)] == [b"Ada"] * 2
 
 
-@pytest.mark.long
+@pytest.mark.long(separately=True)
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("round_trips", [ROUND_TRIP_MS, dict.fromkeys(ROUND_TRIP_MS, 400)], ids=["usual", "400ms"])
 def test_jitter_and_loss_cause_no_failover_in_ten_minutes(tmp_path, round_trips):

@@ -152,7 +152,8 @@ impl<'a> Run<'a> {
         self.rows += &format!("{name:20} {minutes:>7.1}  {passed:>6}  {failed:>6}  {remaining:>9}\n");
         let notes: String = units.iter().filter_map(|unit| self.note(unit)).collect();
         self.notes += &notes;
-        if minutes > PART_MINUTES {
+        // A single unit cannot be divided.
+        if minutes > PART_MINUTES && units.len() > 1 {
             self.notes += &format!(
                 "slow {name}: it took over {PART_MINUTES} minutes, so give its subject more parts\n"
             );
