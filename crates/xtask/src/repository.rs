@@ -236,8 +236,9 @@ fn as_test_build(task: Task) -> Task {
     with_fast_lab(task).arguments(["--features", "keypact-lab/plant"])
 }
 
+/// The lab takes longest to compile. At level 2 it simulates as fast as at level 3, and optimized for size it is much slower.
 fn with_fast_lab(task: Task) -> Task {
-    with_setting(task, "opt-level=3", &["lab", "checker"])
+    with_setting(with_setting(task, "opt-level=2", &["lab"]), "opt-level=3", &["checker"])
 }
 
 /// Overrides a setting of the release profile for some of our crates.
