@@ -38,7 +38,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("resident_bytes", "Resident memory of the process",
         &|r| r.usage.map(|usage| Value::Bytes(usage.resident_bytes))).info("used_memory_rss"),
     counter("cpu_seconds", "CPU time of the process", &|r| r.usage.map(|usage| usage.user_seconds + usage.system_seconds)),
-    gauge("keys", "Keys in keyspace default, as applied here", &|r| r.full.status.keys),
+    gauge("keys", "Keys in the replicas that this node serves", &|r| r.full.status.keys),
     gauge("data_bytes", "Bytes of keys and values, as applied here", &|r| r.full.status.memory_bytes),
 
     // Health

@@ -364,6 +364,8 @@ pub(super) struct Cluster {
     pub(super) loses: FrameRule,
     /// Delays the frames; without it they arrive at once.
     pub(super) wan: Option<Wan>,
+    /// Sees each node after the inputs of a batch and before its end, as a command in that batch does.
+    pub(super) within_batch: fn(&Node),
     pub(super) sent_bytes: usize,
     pub(super) now_ns: u64,
     pub(super) wall_ms: u64,
@@ -462,6 +464,7 @@ impl Cluster {
             frames: VecDeque::new(),
             loses: Box::new(|_, _, _| false),
             wan: None,
+            within_batch: |_| (),
             sent_bytes: 0,
             now_ns: 1_000_000_000,
             wall_ms: 1_700_000_000_000,
@@ -562,6 +565,7 @@ impl Cluster {
         for input in inputs {
             node.step(input, context, world);
         }
+        (self.within_batch)(node);
         node.end_batch(context, world);
         world.check_invariants(node);
         for (to, frame) in world.frames.drain(..) {

@@ -251,6 +251,18 @@ fn group_of(frame: &Frame) -> Option<keypact_protocol::GroupId> {
 }
 
 #[test]
+fn the_status_never_counts_both_copies_of_a_key() {
+    let mut cluster = Cluster::current(3, |_| ());
+    ok(&mut cluster, "SET k v");
+    cluster.within_batch = |node| assert!(node.status().keys <= 1, "{:?}", node.status());
+    for partitions in [2, 1] {
+        ok(&mut cluster, &format!("KEYSPACE ALTER default PARTITIONS {partitions}"));
+        until_done(&mut cluster);
+        assert!(cluster.nodes.values().all(|node| node.status().keys == 1));
+    }
+}
+
+#[test]
 fn a_copy_of_default_keeps_its_number_of_replicas() {
     let mut cluster = Cluster::current(5, |_| ());
     for change in ["CREATE k ADOPT", "DROP k KEEP", "ALTER default PARTITIONS 2"] {
