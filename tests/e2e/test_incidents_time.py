@@ -136,6 +136,7 @@ def test_clocks_are_wrong(make_cluster, tmp_path, offsets, expected):
 @rehearses("transaction_in_doubt")
 def test_a_transaction_stays_in_doubt(cluster, tmp_path):
     first, *others = cluster.nodes
+    operator = Operator(cluster.nodes, tmp_path)
     run(first, "KEYSPACE CREATE account PARTITIONS 4")
     pairs = [(f"account:{number}\n", f"account:other{number}\n") for number in range(16)]
     stop = threading.Event()
@@ -145,23 +146,31 @@ def test_a_transaction_stays_in_doubt(cluster, tmp_path):
             for value in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
                 connection("MSET", pair[0], value, pair[1], value)
 
+    def reported_key():
+        """A partition reports only its oldest transaction, which locks no key there if it has committed early."""
+        if not any(fields(row)["keys"] for row in first("TXN", "LIST")):
+            return None
+        operator.wait_for_condition("transaction_in_doubt")
+        doubts = [row for row in operator.conditions() if row["kind"] == "transaction_in_doubt"]
+        return next((row["key"] for row in doubts if "key" in row), None)
+
     def interrupt():
         wait_for(lambda: first("TXN", "LIST"), "transactions")
         for node in others:
             node.kill()
         wait_for(lambda: all(not group["leader"] for group in first.status()["groups"]), "leaders to step down")
-        has_doubt = any(fields(row)["keys"] for row in first("TXN", "LIST"))
-        if not has_doubt:
+        key = reported_key()
+        if not key:
             cluster.start()
-        return has_doubt
+        return key
 
     with ThreadPoolExecutor(len(pairs)) as pool:
         pool.map(write, pairs)
         try:
-            wait_for(interrupt, "a transaction in doubt", timeout=120)
+            key = wait_for(interrupt, "a transaction in doubt", timeout=120)
         finally:
             stop.set()
-    incident = Operator(cluster.nodes, tmp_path).notice("transaction_in_doubt", keyspace="account", limit=10_000)
+    incident = operator.notice("transaction_in_doubt", keyspace="account", limit=10_000, key=key)
     condition = incident.condition
     assert condition["value"] > 10_000 and condition["detail"] in condition["message"]
     assert "account:" in condition["key"] and "\\n" in condition["key"] and "\n" not in condition["message"]
