@@ -137,6 +137,12 @@ def test_sixteen_large_queries_wait_for_each_other(make_cluster, memory_limit, s
     assert sum(memory(node)["memory_account_refusals"] for node in nodes) > 0
 
 
+def memory_with_one_query(node):
+    """The figures of memory if the largest holder has all that queries use, and otherwise None."""
+    figures = memory(node)
+    return figures if figures["memory_account_holder0"]["bytes"] == figures["memory_account_used_queries"] else None
+
+
 def test_a_waiting_query_is_shown_and_keeps_its_timeout(make_cluster):
     [node] = make_cluster(1, maxmemory="16mb").nodes
     store_texts(node, "PARTITIONS 1")
@@ -157,7 +163,8 @@ def test_a_waiting_query_is_shown_and_keeps_its_timeout(make_cluster):
         wait_for(lambda: memory(node)["memory_account_waiting"] == 1, "the closed connection to give up its place")
         assert node("FT.SEARCH", "i", "@n:[3 3]", "NOCONTENT") == [1, b"d:3"], "a small query does not wait"
 
-        figures = memory(node)
+        # The small query may return its memory only after its reply.
+        figures = wait_for(lambda: memory_with_one_query(node), "the small query to return its memory")
         held = figures["memory_account_used_queries"]
         assert 110 * MIB < held <= figures["memory_account_used"] <= figures["memory_used_jobs"]
         assert held < figures["memory_account_request_limit"] == figures["memory_budget_queries"]
