@@ -285,6 +285,14 @@ class Node:
         env = os.environ | ({"KEYPACT_PASSWORD": self.password} if self.password else {})
         return keypact(*args, "--host", self.host, "--port", self.port, env=env, **options)
 
+    def wait_healthy(self, *flags, timeout=30):
+        """The JSON of `status --check`, once that passes. A new or restarted replica is behind for a moment."""
+        deadline = time.monotonic() + timeout
+        while (done := self.cli("status", "--check", "--json", *flags, check=False)).returncode != 0:
+            assert time.monotonic() < deadline, f"waited {timeout} s for a healthy cluster:\n{done.stderr}"
+            time.sleep(0.05)
+        return json.loads(done.stdout)
+
     def lead(self):
         """Makes this node the leader of `default`. A leader that runs a release refuses until this node has caught up."""
 

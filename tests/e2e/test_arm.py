@@ -104,7 +104,7 @@ def test_replicas_agree_and_data_moves_between_the_architectures(make_cluster, t
     assert [arm.stop(), native.stop()] == [0, 0]
     arm.binary, native.binary = native.binary, arm.binary
     cluster.start()
-    wait_for(lambda: arm.cli("status", "--check", check=False).returncode == 0, "all nodes to serve", 300)
+    arm.wait_healthy(timeout=300)
     assert json.loads(arm.cli("verify", "--json").stdout)["catalog"]["result"] == "equal"
     for node in arm, only_arm, only_native:
         drop_more_types(node)

@@ -222,7 +222,7 @@ def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tm
     wait_for(lambda: info(second, b"restoring"))
     second.cli("restore", tmp_path)
     assert second("DBSIZE") == 2000
-    wait_for(lambda: second.cli("status", "--check", check=False).returncode == 0, "a healthy status")
+    second.wait_healthy()
 
 
 @pytest.mark.long

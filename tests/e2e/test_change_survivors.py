@@ -347,7 +347,7 @@ def test_tools_work_once_the_first_group_of_default_is_gone(cluster):
     with clients(cluster.nodes, is_available), clients([first], lambda *_: first.cli("status")):
         change(first, "ALTER default PARTITIONS 2")
         change(first, "ALTER default PARTITIONS 1")
-    wait_for(lambda: first.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
+    first.wait_healthy()
     for node in (second, third):
         node.lead()
         assert cluster.leader() is node
@@ -391,4 +391,4 @@ def test_a_node_is_drained_and_removed_during_a_change(make_cluster):
         wait_for_end(first)
     with first.connect() as c:
         assert (total(c, spread("k")), len(c("KEYS", "k:ballast*"))) == (0, 256)
-    wait_for(lambda: first.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
+    first.wait_healthy()

@@ -52,7 +52,7 @@ def relayed(status):
 
 
 def wait_healthy(node, *flags):
-    wait_for(lambda: node.cli("status", "--check", *flags, check=False).returncode == 0, "a healthy status", 60)
+    node.wait_healthy(*flags, timeout=60)
 
 
 def test_status_tells_unreachable_nodes_from_dead_ones(make_hidden):

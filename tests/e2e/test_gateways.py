@@ -98,7 +98,7 @@ def test_a_gateway_holds_nothing_and_only_its_own_clients_are_sent_to_it(cluster
         wait_for_gateways(cluster, [(4, True)])
         assert "running gateway" in first.cli("node", "remove", 4, check=False).stderr
         assert gateway.stop() == 0
-        wait_for(lambda: first.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
+        first.wait_healthy()
         assert gateway.start().wait_ready()("GET", "n") == b"1"
         assert (gateway.status()["node"], gateway.status()["incarnation"]) == (4, 2)
 

@@ -65,7 +65,7 @@ def wait_reported(nodes, *expected, is_healthy=False):
 
 
 def wait_healthy(nodes):
-    wait_for(lambda: nodes[0].cli("status", "--check", check=False).returncode == 0, "a healthy status")
+    nodes[0].wait_healthy()
     wait_for(lambda: all(node.http("/ready/cluster") == (200, "healthy\n") for node in nodes), "healthy nodes")
 
 

@@ -85,7 +85,7 @@ def test_status_verify_and_ready_follow_the_health_of_the_cluster(cluster):
     leader, (first, second) = cluster.leader(), cluster.followers()
     assert leader("KEYSPACE", "CREATE", "parts", "PARTITIONS", 4) == "OK"
     assert all(leader("SET", f"parts:{key}", key) == "OK" for key in range(20))
-    wait_for(lambda: leader.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
+    leader.wait_healthy()
     groups = json.loads(leader.cli("verify", "--json").stdout)["groups"]
     assert [(group["result"], len(group["hashes"])) for group in groups] == [("equal", 3)] * 5
     assert "election" in leader.log()

@@ -1,7 +1,5 @@
 """A node warns while a limit on its data lies beyond the memory that it may use."""
 
-import json
-
 import pytest
 from harness import wait_for
 from memory_limit import MIB, documented_bytes
@@ -9,7 +7,7 @@ from memory_limit import MIB, documented_bytes
 
 def warnings(node):
     """The messages of the condition, as the command line assesses it. The cluster must count as healthy."""
-    health = json.loads(node.cli("status", "--check", "--json").stdout)["health"]
+    health = node.wait_healthy()["health"]
     return [row["message"] for row in health["conditions"] if row["kind"] == "memory_overcommitted"]
 
 

@@ -139,7 +139,7 @@ def test_sentinel_stays_in_its_region_and_an_absent_edge_is_no_fault(make_cluste
     assert us("KEYSPACE", "CREATE", "cart", "REPLICATION", "gossip") == "OK"
     edge.kill()
     wait_for(lambda: not us.status()["nodes"][3]["alive"], "the edge to be missed")
-    wait_for(lambda: us.cli("status", "--check", check=False).returncode == 0, "a healthy cluster")
+    us.wait_healthy()
     assert re.search(r"absent .* shop \(edge\)", us.cli("status").stdout)
     assert [row["edge"] for row in as_json(us, "node", "list")["nodes"]] == [False, False, False, True]
     assert as_json(us, "verify")["absent"] == [edge.id]

@@ -53,4 +53,4 @@ def test_a_throttled_node_gives_up_its_roles_and_returns(cluster):
         wait_for(lambda: f"node {slow.id} responds much more slowly" in other.cli("status", check=False).stderr)
         wait_for(lambda: other("SET", "c:k", 1) == other("SET", "k", 1) == "OK", "writes")
     wait_for(lambda: not reported_slow(other), "the breaker to close", timeout=60)
-    wait_for(lambda: other.cli("status", "--check", check=False).returncode == 0, "a whole chain")
+    other.wait_healthy()

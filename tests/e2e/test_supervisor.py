@@ -190,7 +190,7 @@ def test_a_first_core_that_repairs_itself_keeps_the_settings_of_its_service(make
     damaged = cluster.nodes[-1]
     damaged.configure(rejoin_if_damaged=True)
     cluster.start()
-    wait_for(lambda: damaged.cli("status", "--check", check=False).returncode == 0, "a healthy cluster", 60)
+    damaged.wait_healthy(timeout=60)
     for value in "acknowledged", "later":
         assert [damaged("SET", f"{value}-{number}", value) for number in range(20)] == ["OK"] * 20
     wait_for(lambda: any(b"later" in path.read_bytes() for path in damaged.data.glob("wal-*")), "the later writes")
