@@ -195,7 +195,7 @@ def test_shutdown_stops_one_node_cleanly(cluster):
     assert leader.process.wait(30) == 0 and "the requested save is complete" in leader.log()
     assert first("GET", "k") == b"v"
     assert first("SHUTDOWN", "SAFE") == "ERR Errors trying to SHUTDOWN. Check logs."
-    assert "SHUTDOWN SAFE is refused" in wait_for(lambda: "refused" in first.log() and first.log())
+    wait_for(lambda: "SHUTDOWN SAFE is refused" in first.log(), "the refusal to be logged")
     with second.connect() as client:
         client.send("SHUTDOWN", "NOSAVE", "NOW")
         assert client.input.read() == b""
