@@ -297,9 +297,7 @@ def test_a_cancelled_change_leaves_everything_as_it_was(nodes, begin):
     add_ballast(node, name, 8)
     old_groups, old_policy = groups(node, name), policy(node, name)
     with unharmed(nodes, name), node.connect() as c:
-        for line in (begin.format(name), f"ALTER {name} CANCEL"):
-            c.send("KEYSPACE", *line.split())
-        assert [c.read(), c.read()] == ["OK", "OK"]
+        assert pipeline(c, [f"KEYSPACE {begin.format(name)}", f"KEYSPACE ALTER {name} CANCEL"]) == ["OK", "OK"]
         wait_for_end(node)
     assert groups(node, name) == old_groups
     new_policy = policy(node, name)
