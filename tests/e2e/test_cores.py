@@ -276,7 +276,12 @@ def test_up_offers_cores_and_the_advisor_names_the_idle_ones(tmp_path):
     with up(tmp_path, "--cores", 2, port=next(filter(are_free, range(2000, 6000, 10)))) as port:
         with Connection("127.0.0.1", port) as connection:
             run(connection, *(f"SET key-{number} v" for number in range(100)))
-        status = json.loads(keypact("status", "--json", "--check", "--port", port).stdout)
+
+        def healthy_status():
+            done = keypact("status", "--json", "--check", "--port", port, check=False)
+            return done.returncode == 0 and json.loads(done.stdout)
+
+        status = wait_for(healthy_status, "the new cores to reach each other")
         assert sorted(node["core"]["number"] for node in status["nodes"]) == [1, 1, 1, 2, 2, 2]
         advice = json.loads(keypact("advise", "--keyspace", "default", "--json", "--port", port, timeout=280).stdout)
         assert advice["requirements"]["nodes"] == 3
