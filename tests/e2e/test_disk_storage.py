@@ -167,6 +167,8 @@ def test_a_lone_survivor_recovers_more_than_its_memory(make_cluster):
     assert keyspace(survivor, "ALTER default STORAGE disk") == "OK"
     with survivor.connect(timeout=60) as connection:
         write(connection, numbers)
+        # A replica applies a committed entry before its own log has it.
+        assert connection("WAITAOF", 1, 2, 0) == [1, 2]
     wait_for_equal_replicas(survivor)
     for node in cluster.nodes:
         node.kill()
