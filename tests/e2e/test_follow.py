@@ -324,11 +324,10 @@ def test_keys_and_fields_outlive_their_deadlines_until_the_source_deletes_them(n
     settle(source, node, follower)
     follower.kill()
     assert (node("MGET", "copied", "replayed"), node("HGET", "other", "replayed")) == ([b"5", b"5"], b"5")
-    soon_ms = int(time.time() * 1000) + 50
     extend = ["INCR kept", f"PEXPIREAT kept {FUTURE_MS}", "HPERSIST fields FIELDS 1 kept"]
-    source.run(
-        "MULTI", f"SET kept 5 PXAT {soon_ms}", f"HSETEX fields PXAT {soon_ms} FIELDS 2 kept 1 gone 1", *extend, "EXEC"
-    )
+    # Redis stops its clock during a transaction, so nothing expires before it is extended.
+    source.run("MULTI", "SET kept 5 PX 50", "HSETEX fields PX 50 FIELDS 2 kept 1 gone 1", *extend, "EXEC")
+    soon_ms = time.time() * 1000 + 50
     wait_for(lambda: time.time() * 1000 > soon_ms)
     follower.start()
     assert follower.following().finish()["full_copies"] == 0
