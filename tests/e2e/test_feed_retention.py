@@ -89,7 +89,7 @@ def test_the_limit_ends_in_a_warning_and_a_gap(make_cluster):
     write(node, range(4000))
     assert 0 < disk_bytes(node) <= 1 << 20
     assert node("FEED", "READ", "k", reader.cursor).startswith("FEEDGAP")
-    assert "they exceed feed_disk_bytes" in node.log_path.read_text()
+    wait_for(lambda: "they exceed feed_disk_bytes" in node.log(), "the warning")
 
 
 @pytest.mark.long
