@@ -213,6 +213,8 @@ def test_every_node_reports_the_lag_and_the_gap_of_a_reader(make_cluster):
     for each in nodes:
         wait_for(lambda each=each: (metric(each, "reader_lag_seconds") or 0) > 0, f"the lag at {each}")
         assert 1000 < metric(each, "reader_lag_bytes") < 2000 and metric(each, "reader_gap") == 0
+        # The lag comes from the partition's leader, but this size is that of the node's own replica.
+        wait_for(lambda each=each: (metric(each, "bytes", 'keyspace="a"') or 0) > 1000, f"the change at {each}")
         assert 1000 < metric(each, "bytes", 'keyspace="a"') < 2000
     info, [saved] = node.client().info("feeds"), map(fields, node("FEED", "READERS"))
     assert info["feed_bytes"] > 1000 and info["feed_readers"] == 1
