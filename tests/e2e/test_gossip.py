@@ -183,7 +183,7 @@ def test_repair_checkpoint_and_flush(make_cluster, keys):
         finally:
             done.append(time.monotonic() - start)
     print(f"repair: {done[0]:.1f} s; longest PING by node, ms: {[ping.result() for ping in pings]}")
-    assert "repaired from a peer" in c.log()
+    wait_for(lambda: "repaired from a peer" in c.log(), "the repair in the log")
     for node in nodes:
         node.kill()
     cluster.start()
