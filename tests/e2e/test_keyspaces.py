@@ -208,6 +208,8 @@ def test_replicas_can_be_added_and_removed(shared_cluster):
 def test_redis_cluster_client(make_cluster, replication):
     cluster = make_cluster(default_keyspace=f"PARTITIONS 6 REPLICATION {replication}", local_scans=True)
     node = cluster.nodes[0]
+    # The first elections can give an even spread by chance, while the transfers to the preferred leaders are pending.
+    wait_for(lambda: keyspace(node, "MOVES") == [], "the first transfers of leadership")
     wait_for(lambda: sorted(Counter(row[2][1] for row in node("CLUSTER", "SLOTS")).values()) == [2, 2, 2])
     client = redis.RedisCluster(node.host, node.port, decode_responses=True)
     keys = sorted(f"key:{n}" for n in range(100))
