@@ -151,12 +151,18 @@ def test_a_waiting_query_is_shown_and_keeps_its_timeout(make_cluster):
     # It runs for minutes, and is charged for several copies of its parameters.
     padding = ["PARAMS", 4, "a", b"x" * 15 * MIB, "b", b"x" * 15 * MIB]
     slow = ["FT.SEARCH", "slow", "|".join(f"%%%{word}%%%" for word in words(2000)), *padding]
+
+    def times_out_in_the_queue():
+        """On a busy machine, the time can run out before the query finds that it must wait."""
+        assert node(*large_query(1), "TIMEOUT", 100) == "Timeout limit was reached", "it does not overtake"
+        return memory(node)["memory_account_waits"] > 1
+
     with node.connect() as holder, node.connect() as waiter, node.connect() as quitter:
         holder.send(*slow)
         wait_for(lambda: query_bytes(node) > 110 * MIB, "the slow query to run")
         waiter.send(*large_query(30))
         wait_for(lambda: memory(node)["memory_account_waiting"] == 1, "a query to wait")
-        assert node(*large_query(1), "TIMEOUT", 100) == "Timeout limit was reached", "it does not overtake"
+        wait_for(times_out_in_the_queue, "a query to wait until its timeout")
         quitter.send(*large_query(1))
         wait_for(lambda: memory(node)["memory_account_waiting"] == 2, "another query to wait")
         quitter.close()
