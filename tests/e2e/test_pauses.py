@@ -251,4 +251,4 @@ def test_steps_of_the_wall_clocks_fail_no_command(make_cluster, tmp_path):
             for name in policies:
                 assert client("SET", f"{name}:k", text) == "OK"
                 assert client("GET", f"{name}:k") == text.encode()
-    assert node.log().count("the wall clock jumped forward") >= 2
+    wait_for(lambda: node.log().count("the wall clock jumped forward") >= 2, "both steps forward to be logged")
