@@ -9,7 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import BINARY, keypact
+from harness import BINARY, keypact, wait_for
 
 # Every piece of these secrets has the mark.
 MARK = "zq"
@@ -112,7 +112,8 @@ def test_the_help_shows_no_variable(output):
 
 def test_the_log_hides_the_password_of_a_url(make_cluster):
     node = make_cluster(1, env={"KEYPACT_LOG": "redis://ada:Zq1@db"}).nodes[0]
-    assert "redis://ada:***@db" in node.log() and MARK not in node.log().lower()
+    wait_for(lambda: "redis://ada:***@db" in node.log(), "the warning")
+    assert MARK not in node.log().lower()
 
 
 def commands(*path):
