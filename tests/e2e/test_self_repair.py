@@ -132,7 +132,7 @@ def test_a_feed_loses_nothing_when_its_files_are_damaged_at_one_node_after_anoth
         path = wait_for_feed_file(node)
         damage(path)
         wait_for(lambda node=node: metric(node, "files_repaired_total") == 1, "the repair")
-        assert not path.exists()
+        wait_for(lambda path=path: not path.exists(), "the deletion of the damaged file")
     assert read(reader) == expected
 
 
