@@ -43,17 +43,25 @@ def test_a_restarted_node_is_ready_once_it_has_its_index(cluster):
 
 
 def test_earlier_fields_are_searched_during_alterations(node):
+    def is_answered_during_the_build():
+        """An alteration replies once the catalog is on disk. If that is slow, the build has already ended."""
+        with node.connect() as connection:
+            connection.send("FT.ALTER", "i", "SCHEMA", "ADD", "year", "NUMERIC", "SORTABLE")
+            connection.send("FT.ALTER", "i", "SCHEMA", "ADD", "color", "TAG")
+            connection.send("FT.SEARCH", "i", "common", "LIMIT", 0, 0)
+            connection.send("FT.INFO", "i")
+            *replies, info = (connection.read() for _ in range(4))
+        assert replies == ["OK", "OK", [DOCUMENTS]]
+        if info[info.index(b"indexing") + 1] == 1:
+            return True
+        run(node, "FT.DROPINDEX i", CREATE)
+        assert total(node) == [DOCUMENTS]
+        return False
+
     run(node, CREATE)
     fill(node)
     assert total(node) == [DOCUMENTS]
-    with node.connect() as connection:
-        connection.send("FT.ALTER", "i", "SCHEMA", "ADD", "year", "NUMERIC", "SORTABLE")
-        connection.send("FT.ALTER", "i", "SCHEMA", "ADD", "color", "TAG")
-        connection.send("FT.SEARCH", "i", "common", "LIMIT", 0, 0)
-        connection.send("FT.INFO", "i")
-        *replies, info = (connection.read() for _ in range(4))
-    assert replies == ["OK", "OK", [DOCUMENTS]]
-    assert info[info.index(b"indexing") + 1] == 1
+    wait_for(is_answered_during_the_build, "a query that does not wait for the build")
     assert total(node, "@year:[2000 2000] @color:{red}") == [DOCUMENTS]
 
 
