@@ -123,6 +123,23 @@ fn traffic_returns_to_a_recovered_link_and_the_overlay_falls_silent() {
     assert_eq!(overlay_frames.borrow().len(), 0);
 }
 
+/// Traffic returns after a second, so some of these relays fail too late for that to be noticed before.
+#[test]
+fn a_write_that_was_lost_in_a_relay_is_resent_although_traffic_has_returned_to_the_link() {
+    for recovered_ms in (500..=1_100).step_by(100) {
+        let mut cluster = Cluster::current(3, |_| ());
+        let (leader, follower) = cluster.pair();
+        cut(&mut cluster, leader, follower);
+        cluster.until(|cluster| is_relayed(cluster, leader, follower));
+        cluster.loses = Box::new(|_, _, _| false);
+        cluster.advance(recovered_ms);
+        cluster.crash(6 - leader - follower, false);
+        let asked = cluster.ask(follower, 1, "INCR n");
+        cluster.advance(3_000);
+        assert_eq!(cluster.told(asked), ":1", "{recovered_ms} ms");
+    }
+}
+
 #[test]
 fn a_dead_paused_or_restarted_node_causes_no_detour() {
     let mut cluster = Cluster::current(5, |_| ());

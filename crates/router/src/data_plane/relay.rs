@@ -112,14 +112,7 @@ impl DataPlane {
             return;
         }
         for (peer, change) in env.shared.peers.update_routes(env.context.now_ns, timeout_ns) {
-            let (level, message) = match &change {
-                Change::Relayed(relays) => {
-                    let relays: Vec<String> = relays.iter().map(u64::to_string).collect();
-                    (LogLevel::Warn, format!("has failed; relaying through node {}", relays.join(", ")))
-                }
-                Change::Direct { .. } => (LogLevel::Info, String::from("works again")),
-            };
-            env.log(level, "peer", None, format!("the link to node {} {message}", peer.0));
+            log_change(peer, &change, env);
             if change != (Change::Direct { relay_failed: false }) {
                 env.send(peer, Traffic::Bulk, Frame::Overlay(OverlayFrame::PathChanged));
                 env.shared.peers.ping(peer, env.context.wall_ms, env.io);
@@ -141,4 +134,16 @@ impl DataPlane {
         self.router.on_peer_lost(peer, &mut self.groups, env);
         env.notify_all(Notice::Unreachable(peer));
     }
+}
+
+fn log_change(peer: NodeId, change: &Change, env: &mut Env<'_>) {
+    let (level, message) = match change {
+        Change::Relayed(relays) => {
+            let relays: Vec<String> = relays.iter().map(u64::to_string).collect();
+            (LogLevel::Warn, format!("has failed; relaying through node {}", relays.join(", ")))
+        }
+        Change::Direct { .. } => (LogLevel::Info, String::from("works again")),
+        Change::FormerPathFailed => return,
+    };
+    env.log(level, "peer", None, format!("the link to node {} {message}", peer.0));
 }

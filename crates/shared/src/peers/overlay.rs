@@ -38,6 +38,8 @@ pub enum Change {
     Relayed(Vec<u64>),
     /// Traffic has returned to the direct link, because that has recovered or because the relay failed.
     Direct { relay_failed: bool },
+    /// The path that traffic has recently left has failed. Its last frames may have been lost.
+    FormerPathFailed,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,13 @@ struct Path {
     rounds: u32,
     /// Whether a table of the peer has arrived by relay since this path was chosen.
     is_answered: bool,
+}
+
+/// A path that traffic has left for the direct link. It may have failed by then, which takes a silence timeout to notice.
+#[derive(Debug)]
+struct FormerPath {
+    relays: Vec<u64>,
+    left_ns: u64,
 }
 
 /// The direct link to one peer.
@@ -70,6 +79,7 @@ struct Link {
     /// Rounds in which the peer reported anew that it hears nothing, with no path to it.
     one_way_rounds: u32,
     path: Option<Path>,
+    former_path: Option<FormerPath>,
 }
 
 #[derive(Debug)]
@@ -251,8 +261,11 @@ impl Overlay {
         let mut changes = Vec::new();
         let mut routes = Vec::new();
         for &peer in peers.keys() {
-            if let Some(change) = self.update_path(peer) {
+            if let Some(change) = self.update_path(peer, now_ns) {
                 changes.push((peer, change));
+            }
+            if self.has_former_path_failed(peer, peers, now_ns) {
+                changes.push((peer, Change::FormerPathFailed));
             }
             self.update_ignored(peer);
             if let Some(link) = self.links[&peer].state {
@@ -296,7 +309,7 @@ impl Overlay {
         };
     }
 
-    fn update_path(&mut self, peer: NodeId) -> Option<Change> {
+    fn update_path(&mut self, peer: NodeId, now_ns: u64) -> Option<Change> {
         let best = self.links[&peer].state.and_then(|_| self.choose_path(peer));
         let link = self.links.get_mut(&peer).expect("every member's link was judged");
         if let Some(path) = link.path.as_mut().filter(|path| Some(&path.relays) == best.as_ref()) {
@@ -313,9 +326,12 @@ impl Overlay {
         }
         link.path = best.map(|relays| Path { relays, rounds: 0, is_answered: false });
         // A new path is probed before it carries traffic. If the old one carried none, nothing has changed for the caller.
-        self.relayed.remove(&peer)?;
+        let relays = self.relayed.remove(&peer)?;
         match link.state {
-            None => Some(Change::Direct { relay_failed: false }),
+            None => {
+                link.former_path = Some(FormerPath { relays, left_ns: now_ns });
+                Some(Change::Direct { relay_failed: false })
+            }
             Some(LinkState::Recovering) => {
                 link.state = None;
                 link.path = None;
@@ -323,6 +339,23 @@ impl Overlay {
             }
             Some(_) => None,
         }
+    }
+
+    /// Reports the failure once, and forgets the path when an earlier failure would have been noticed.
+    fn has_former_path_failed(&mut self, peer: NodeId, limits: &SortedMap<NodeId, u64>, now_ns: u64) -> bool {
+        let Some(FormerPath { relays, left_ns }) = &self.links[&peer].former_path else { return false };
+        let is_reached = |relay: &u64| {
+            let relay = NodeId(*relay);
+            self.relayed.contains_key(&relay)
+                || self.links.get(&relay).is_some_and(|link| link.state.is_none())
+        };
+        let has_failed = self.path_via(NodeId(relays[0]), peer).is_none() || !relays.iter().all(is_reached);
+        // A relay notices the failure of its own link within such a limit, and then needs a round to report it.
+        let limit_ns = limits.values().copied().max().unwrap_or_default();
+        if has_failed || now_ns.saturating_sub(*left_ns) > 2 * limit_ns {
+            self.links.get_mut(&peer).expect("every member's link was judged").former_path = None;
+        }
+        has_failed
     }
 
     /// The current path while it lasts, and otherwise a shortest one. Both ends prefer the lowest id, so they usually agree.
