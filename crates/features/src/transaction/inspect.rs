@@ -40,13 +40,15 @@ pub struct TransactionStats {
     pub oldest_in_doubt_ms: u64,
 }
 
-/// The transaction that has been prepared longest in one partition.
+/// A transaction that has been prepared for too long in one partition.
 #[derive(Clone, Debug)]
 pub struct Doubt {
     pub group: GroupId,
     /// As `TXN INFO` takes it.
     pub id: String,
     pub age_ms: u64,
+    /// The age of the partition's oldest prepared transaction, which may be another one.
+    pub oldest_age_ms: u64,
     /// The beginning of a key that it has locked there.
     pub key: Option<Vec<u8>>,
 }
@@ -70,12 +72,18 @@ impl<'a> Tables<'a> {
         self.participant.into_iter().flat_map(ParticipantTable::prepared)
     }
 
-    pub(super) fn oldest_doubt(self, group: GroupId, wall_ms: u64) -> Option<Doubt> {
-        let oldest = self.prepared().min_by_key(|prepared| evaluated_at_ms(&prepared.work.operations))?;
+    /// The oldest transaction above `age_max_ms` that locks a key, or else the oldest above it. One that has committed early locks none.
+    pub(super) fn oldest_doubt(self, group: GroupId, wall_ms: u64, age_max_ms: u64) -> Option<Doubt> {
+        let since_ms = |prepared: &Prepared| evaluated_at_ms(&prepared.work.operations);
+        let age_ms = |prepared: &Prepared| wall_ms.saturating_sub(since_ms(prepared));
+        let overdue = self.prepared().filter(|prepared| age_ms(prepared) > age_max_ms);
+        let oldest =
+            overdue.min_by_key(|prepared| (locked_keys(prepared).next().is_none(), since_ms(prepared)))?;
         Some(Doubt {
             group,
             id: Row::new(oldest.attempt.transaction, &[]).name(),
-            age_ms: wall_ms.saturating_sub(evaluated_at_ms(&oldest.work.operations)),
+            age_ms: age_ms(oldest),
+            oldest_age_ms: self.prepared().map(age_ms).max()?,
             key: locked_keys(oldest).next().map(key_name),
         })
     }

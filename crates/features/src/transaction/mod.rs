@@ -182,14 +182,15 @@ impl Transactions {
             .with_doubts(self.tables(partitions), wall_ms)
     }
 
-    /// For each of these partitions that has a prepared transaction.
+    /// For each of these partitions that has a prepared transaction older than `age_max_ms`. One that locks a key comes first.
     pub fn oldest_doubts<'a>(
         &'a self,
         partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
         wall_ms: u64,
+        age_max_ms: u64,
     ) -> Vec<inspect::Doubt> {
         let tables = self.tables(partitions).into_iter();
-        tables.filter_map(|(group, tables)| tables.oldest_doubt(group, wall_ms)).collect()
+        tables.filter_map(|(group, tables)| tables.oldest_doubt(group, wall_ms, age_max_ms)).collect()
     }
 
     /// The tables of these partitions. For one that is lent, and so not among them, its site's copy stands in.

@@ -14,13 +14,12 @@ const REPORTS_MAX: usize = 16;
 /// Shorter than the part of a key that a [`Doubt`] has, so a key that was cut short there is marked as such.
 const KEY_BYTES_MAX: usize = 80;
 
-/// Describes the oldest such transaction of each partition that no other node leads. O(local replicas).
+/// Describes one such transaction of each partition that no other node leads. O(local replicas).
 pub(super) fn observe(node: &Node, context: Context) -> Vec<Report> {
     let now_ms = node.shared.peers.clock.base().unix_ms(context);
     let partitions = node.plane.groups.partitions_not_led_elsewhere();
-    let mut doubts = node.transactions.oldest_doubts(partitions, now_ms);
-    doubts.retain(|doubt| doubt.age_ms > AGE_MAX_MS);
-    doubts.compact_sort_by_key(|doubt| core::cmp::Reverse(doubt.age_ms));
+    let mut doubts = node.transactions.oldest_doubts(partitions, now_ms, AGE_MAX_MS);
+    doubts.compact_sort_by_key(|doubt| core::cmp::Reverse(doubt.oldest_age_ms));
     doubts.into_iter().take(REPORTS_MAX).map(report).collect()
 }
 
