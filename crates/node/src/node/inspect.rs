@@ -289,7 +289,7 @@ impl Node {
     /// The node's view of itself and the cluster.
     #[must_use]
     pub fn status(&self) -> Status {
-        let serving = || self.plane.groups.iter().filter(|replica| self.is_serving(replica));
+        let serving = || self.plane.groups.iter().filter(|replica| self.replicas().is_serving(replica));
         Status {
             cluster: self.config().cluster.clone(),
             node: self.id().0,
@@ -307,13 +307,6 @@ impl Node {
             keys: serving().map(|replica| replica.core.keys()).sum(),
             memory_bytes: serving().map(|replica| replica.core.memory_bytes()).sum(),
         }
-    }
-
-    /// Whether keys are routed to the replica. One that the catalog has removed still exists until the end of the batch.
-    fn is_serving(&self, replica: &Replica) -> bool {
-        let group = replica.group();
-        self.shared.unrouted_copy(group).is_none()
-            && !self.shared.catalog.topology().is_retired(group, self.id(), replica.core.generation())
     }
 
     /// Whether every member understands the feature, now and in the future.

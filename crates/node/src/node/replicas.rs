@@ -6,7 +6,7 @@ use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Command, Statistics};
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::SearchFigures;
+use keypact_replica::{Replica, SearchFigures};
 use keypact_router::DataPlane;
 use keypact_shared::env::Shared;
 use keypact_shared::ids::SessionId;
@@ -97,6 +97,13 @@ impl Replicas<'_> {
                 replica.core.statistics().or_else(|| replica.core.adapter.gossip()?.statistics())?,
             ))
         })
+    }
+
+    /// Whether keys are routed to the replica. One that the catalog has removed still exists until the end of the batch.
+    pub(super) fn is_serving(self, replica: &Replica) -> bool {
+        let group = replica.group();
+        self.shared.unrouted_copy(group).is_none()
+            && !self.shared.catalog.topology().is_retired(group, self.id(), replica.core.generation())
     }
 
     /// Whether a move is taking the group's replica away from this node.
