@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::seeds::{self, Scenario};
 use super::simulator::Simulator;
-use crate::process::{Failure, none_found, write_file};
+use crate::process::{Failure, none_found};
 use crate::repository::Repository;
 
 pub(super) const FILE: &str = "crates/xtask/seeds/rare.txt";
@@ -34,9 +34,7 @@ impl RareSeeds {
     }
 
     fn write(&self, repository: &Repository) -> Result<(), Failure> {
-        let rows = self.0.iter().map(|(name, seed)| format!("{name} {seed}\n"));
-        let text: String = std::iter::once(HEADER.to_string()).chain(rows).collect();
-        write_file(&repository.root.join(FILE), &text)
+        seeds::write_seeds(repository, FILE, HEADER, self.0.iter().map(|(name, seed)| (name, seed)))
     }
 }
 

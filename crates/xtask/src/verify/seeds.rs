@@ -71,9 +71,7 @@ impl PlantSeeds {
     }
 
     fn write(&self, repository: &Repository) -> Result<(), Failure> {
-        let rows = self.0.iter().map(|(name, seed)| format!("{name} {seed}\n"));
-        let text: String = std::iter::once(PLANTS_HEADER.to_string()).chain(rows).collect();
-        write_file(&repository.root.join(PLANTS_FILE), &text)
+        write_seeds(repository, PLANTS_FILE, PLANTS_HEADER, self.0.iter())
     }
 }
 
@@ -112,6 +110,18 @@ pub(super) fn name_and_seed(columns: &[&str]) -> Option<(String, u64)> {
         [name, seed] => Some((name.to_string(), seed.parse().ok()?)),
         _ => None,
     }
+}
+
+/// Writes `header`, and then the rows in the form that [`name_and_seed`] parses.
+pub(super) fn write_seeds<'a>(
+    repository: &Repository,
+    file: &str,
+    header: &str,
+    rows: impl Iterator<Item = (&'a String, &'a u64)>,
+) -> Result<(), Failure> {
+    let lines = rows.map(|(name, seed)| format!("{name} {seed}\n"));
+    let text: String = std::iter::once(header.to_string()).chain(lines).collect();
+    write_file(&repository.root.join(file), &text)
 }
 
 /// Parses each line that is neither blank nor a comment, from its whitespace-separated columns.
