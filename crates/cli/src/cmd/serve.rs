@@ -47,8 +47,8 @@ If a variable was exported for commands such as `keypact status`, the file takes
 A node that other machines can reach needs the cluster's password, such as in KEYPACT_PASSWORD.
 KEYPACT_LOG sets the level of the log: error, warn, info or debug.
 --join and --bootstrap are ignored once the data directory holds a node, so the same command restarts it.
-SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk \
-failure or damaged data; 70 a bug.";
+SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 1 a second signal ended it at once, or it took too long to stop with \
+--stop-with-stdin; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk failure or damaged data; 70 a bug.";
 
 /// How long a node may take to stop after its standard input closed. Its supervisor is gone, so nothing else would end it.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(8);
