@@ -147,7 +147,7 @@ def test_a_transaction_stays_in_doubt(cluster, tmp_path):
                 connection("MSET", pair[0], value, pair[1], value)
 
     def reported_key():
-        """A partition reports only its oldest transaction, which locks no key there if it has committed early."""
+        """A transaction that has committed early in a partition locks no key there."""
         if not any(fields(row)["keys"] for row in first("TXN", "LIST")):
             return None
         operator.wait_for_condition("transaction_in_doubt")
