@@ -229,15 +229,11 @@ impl Controller {
                     reply::refusal(format!("a KEYSPACE command has at most {COMMAND_BYTES_MAX} bytes")),
                 );
             }
-            name => {
+            _ => {
                 let words = command.arguments().iter().skip(1).map(<[u8]>::to_vec).collect();
-                let is_idempotent = matches!(name, "keyspace|losses" | "keyspace|moves" | "keyspace|nodes");
-                return self.requests.push(
-                    cx,
-                    Origin::Client(session, seq),
-                    Request::Command(words),
-                    is_idempotent,
-                );
+                let request = Request::Command(words);
+                let is_idempotent = !request.is_client_write();
+                return self.requests.push(cx, Origin::Client(session, seq), request, is_idempotent);
             }
         };
         self.surveys.begin(cx, Query { session, seq, command }, &surveyed);

@@ -9,8 +9,10 @@ use keypact_catalog::Location;
 use keypact_catalog::Member;
 use keypact_catalog::NewEpoch;
 use keypact_catalog::Options;
+use keypact_catalog::RecordChange;
 use keypact_catalog::Swap;
 use keypact_catalog::System;
+use keypact_catalog::Update;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -341,6 +343,24 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    /// Whether it makes a change that a client has asked for. The others read, or do the nodes' own work.
+    pub(crate) fn is_client_write(&self) -> bool {
+        match self {
+            Request::Command(words) => {
+                let subcommand = words.first().map(|word| word.to_ascii_lowercase());
+                !matches!(subcommand.as_deref(), Some(b"losses" | b"moves" | b"nodes"))
+            }
+            Request::Records(entry) => {
+                let is_condition = |change: &RecordChange| {
+                    matches!(change, RecordChange::Expect { .. } | RecordChange::ExpectValue { .. })
+                };
+                Update::decode_records(entry).is_some_and(|changes| !changes.iter().all(is_condition))
+            }
+            Request::ResumeCreate(_) | Request::Swap(_) | Request::Fence(_) => true,
+            Request::Confirm | Request::Database(_) | Request::System(_) | Request::Rebuild { .. } => false,
+        }
+    }
+
     /// Time beyond the command timeout. A fence may wait for a lease, and each group of a wide new keyspace must start and elect a leader.
     pub(crate) fn extra_ms(&self) -> u64 {
         if matches!(self, Request::Fence(_)) {

@@ -9,6 +9,7 @@ use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::{Ids, Retry};
 
 use super::CatalogLeader;
+use crate::commands::reply::has_code;
 use crate::controller::MILLISECOND_NS;
 use crate::message::{Message, Request};
 
@@ -65,6 +66,8 @@ struct Pending {
     request: Request,
     /// Executing it twice does no harm.
     is_idempotent: bool,
+    /// It is a client's write, and an earlier copy got no response. No failure of a later copy shows that nothing was applied.
+    may_be_applied: bool,
     began_ns: u64,
     /// The same in [lease time](keypact_shared::env::lease_clock).
     began_lease_time_ns: u64,
@@ -110,6 +113,7 @@ impl Requests {
             extra_ms: request.extra_ms(),
             request,
             is_idempotent,
+            may_be_applied: false,
             began_ns: cx.now_ns(),
             began_lease_time_ns: cx.lease_time_ns(),
             progress_ns: 0,
@@ -189,21 +193,26 @@ impl Pending {
             self.is_idempotent = true;
         }
         let hold_ms = cx.options().config.hold_ms + cx.peers().delays.patience_ms();
-        let has_begun = matches!(self.request, Request::ResumeCreate(_));
         match &self.stage {
             Stage::Answered { index, value } => {
-                (is_overdue || cx.catalog().applied_index() >= *index).then(|| value.clone())
+                (is_overdue || cx.catalog().applied_index() >= *index).then(|| self.reply_for(value))
             }
             Stage::Sent { leader, needs_resend: false, .. } if !is_overdue && current == Some(*leader) => {
                 None
             }
             Stage::Sent { .. } if is_overdue => Some(uncertain("the request did not finish in time")),
             Stage::Sent { .. } if !self.is_idempotent => Some(uncertain("the catalog lost its leader")),
-            Stage::Unsent(_) if has_begun && is_overdue => Some(uncertain("the catalog lost its leader")),
-            Stage::Unsent(_) if !has_begun && (is_overdue || waited_ms >= hold_ms) => Some(unavailable(cx)),
+            Stage::Unsent(_) if self.may_be_applied && is_overdue => {
+                Some(uncertain("the catalog lost its leader"))
+            }
+            Stage::Unsent(_) if !self.may_be_applied && (is_overdue || waited_ms >= hold_ms) => {
+                Some(unavailable(cx))
+            }
             Stage::Unsent(retry) if !retry.is_due(cx.now_ns()) => None,
             Stage::Unsent(_) | Stage::Sent { .. } => {
                 let leader = current.filter(|_| cx.catalog().supports(Feature::Keyspaces))?;
+                let is_unanswered = matches!(self.stage, Stage::Sent { .. });
+                self.may_be_applied |= is_unanswered && self.request.is_client_write();
                 let id = ids.allocate();
                 self.stage = Stage::Sent { id, leader, needs_resend: false };
                 Message::Request { id, term: leader.term, request: self.request.clone() }
@@ -211,6 +220,19 @@ impl Pending {
                 None
             }
         }
+    }
+
+    /// The reply to pass on, given the leader's response to the latest copy.
+    fn reply_for(&self, response: &Value) -> Value {
+        let is_refusal = matches!(response, Value::Error(_)) && !has_code(response, "UNCERTAIN");
+        // `ResumeCreate` changes nothing itself, and reports the outcome of the first copy.
+        let covers_all_copies = !self.may_be_applied || matches!(self.request, Request::ResumeCreate(_));
+        if is_refusal && !covers_all_copies {
+            return uncertain(
+                "the request was sent again and refused, but its first copy may have been applied",
+            );
+        }
+        response.clone()
     }
 }
 

@@ -4,6 +4,7 @@ mod control;
 mod cores;
 mod host_loss;
 mod hosts;
+mod resends;
 
 use keypact_catalog::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};
 
