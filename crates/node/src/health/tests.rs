@@ -385,6 +385,23 @@ fn a_full_partition_has_the_next_command_for_its_own_limit() {
 }
 
 #[test]
+fn a_transaction_in_doubt_is_said_to_lock_keys_only_with_a_key() {
+    for (key, is_locking) in [(Some("k:1"), true), (None, false)] {
+        let fields = Fields {
+            key: key.map(str::to_owned),
+            detail: Some("9@1.1".to_owned()),
+            ..Fields::measured(12_000, 10_000)
+        };
+        let report = Report::of_partition(Case::TransactionInDoubt, GROUP, fields);
+        let health = cluster(RAFT).observing(2, |seen| seen.reports.push(report)).snapshot().assess();
+        let [condition] = &health.conditions[..] else { panic!("{:?}", health.conditions) };
+        let problem = &condition.parts.problem;
+        assert!(problem.starts_with("transaction 9@1.1 has been in doubt for 12 s"), "{problem}");
+        assert_eq!(problem.contains("locked"), is_locking, "{problem}");
+    }
+}
+
+#[test]
 fn every_template_names_only_fields_that_exist() {
     let text = |text: &str| Some(text.to_owned());
     let fields = Fields {

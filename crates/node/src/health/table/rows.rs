@@ -629,7 +629,7 @@ conditions! {
         }
     }
     TransactionInDoubt "transaction_in_doubt", Warning, alert after 2 min {
-        meaning: "A transaction across partitions has awaited its outcome for over 10 s, and keeps its keys locked.",
+        meaning: "A transaction across partitions has awaited its outcome for over 10 s, and may keep its keys locked.",
         runbook: [
             Step::command("List the unfinished transactions, with the partitions that they wait for.", "redis-cli -h HOST -p PORT TXN LIST"),
             Step::command("Find the partition that is unavailable. It is one of those, or their coordinator.", "keypact status"),
@@ -639,7 +639,7 @@ conditions! {
             ),
         ],
         TransactionInDoubt {
-            problem: "transaction {detail} has been in doubt for {value:duration} in {partition}, so its keys stay locked[, such as '{key}']",
+            problem: "transaction {detail} has been in doubt for {value:duration} in {partition}[, so its keys stay locked, such as '{key}']",
             advice: "it ends by itself once its coordinator and all of its partitions are available",
             next: Anywhere("{redis_cli} TXN INFO {detail}"),
         }
