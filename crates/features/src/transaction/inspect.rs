@@ -47,8 +47,6 @@ pub struct Doubt {
     /// As `TXN INFO` takes it.
     pub id: String,
     pub age_ms: u64,
-    /// The age of the partition's oldest prepared transaction, which may be another one.
-    pub oldest_age_ms: u64,
     /// The beginning of a key that it has locked there.
     pub key: Option<Vec<u8>>,
 }
@@ -83,7 +81,6 @@ impl<'a> Tables<'a> {
             group,
             id: Row::new(oldest.attempt.transaction, &[]).name(),
             age_ms: age_ms(oldest),
-            oldest_age_ms: self.prepared().map(age_ms).max()?,
             key: locked_keys(oldest).next().map(key_name),
         })
     }
@@ -254,4 +251,66 @@ fn describe(cx: &Services<'_>, rows: &SortedMap<Option<u64>, Row>, with_keys: bo
     fields.push(field("partitions", Value::Array(first.writers.iter().map(name).collect())));
     fields.push(field("pending_partitions", Value::Array(rows.keys().flatten().map(name).collect())));
     Some(Value::Map(fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use keypact_coordination::two_phase_commit::{
+        Attempt, Lock, Mode, ParticipantBody, ParticipantRecord, Store, TableLimits, Work,
+    };
+    use keypact_data::transaction::placeholder_for;
+
+    use super::*;
+
+    struct NoData;
+
+    impl Store for NoData {
+        fn admits(&self, _: &[u8]) -> bool {
+            true
+        }
+
+        fn read(&self, _: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn apply(&mut self, _: &Bytes) -> Bytes {
+            Bytes::new()
+        }
+    }
+
+    fn attempt(number: u64) -> Attempt {
+        Attempt { transaction: TransactionId { coordinator: GroupId(9), epoch: 1, number }, number: 1 }
+    }
+
+    /// The second word of the operations' header is the time of their evaluation.
+    fn work(key: &'static str, evaluated_ms: u64) -> Work {
+        Work {
+            locks: vec![Lock { key: Bytes::from(key), mode: Mode::Exclusive }],
+            operations: [0, evaluated_ms].map(u64::to_be_bytes).concat().into(),
+        }
+    }
+
+    #[test]
+    fn an_overdue_transaction_that_locks_keys_is_preferred_to_an_older_one_that_locks_none() {
+        let older = work("a", 1_000);
+        let placeholder = placeholder_for(&older);
+        let mut table = ParticipantTable::new(TableLimits { finished: 1, coordinators: 1 });
+        for body in [
+            ParticipantBody::Prepare { attempt: attempt(1), writers: Vec::new(), work: older },
+            // This is the early commit of the first transaction.
+            ParticipantBody::Once { attempt: attempt(1), work: placeholder },
+            ParticipantBody::Prepare { attempt: attempt(2), writers: Vec::new(), work: work("b", 5_000) },
+        ] {
+            _ = table.apply(ParticipantRecord { epoch: 0, body }, &mut NoData);
+        }
+        let tables = Tables { participant: Some(&table), coordinator: None };
+        let reported_at = |wall_ms: u64| {
+            let doubt = tables.oldest_doubt(GroupId(7), wall_ms, 10_000)?;
+            Some((doubt.id, doubt.age_ms, doubt.key))
+        };
+        assert_eq!(reported_at(11_000), None);
+        assert_eq!(reported_at(15_000), Some(("9@1.1".to_owned(), 14_000, None)));
+        assert_eq!(reported_at(16_000), Some(("9@1.2".to_owned(), 11_000, Some(b"b".to_vec()))));
+    }
 }

@@ -1,4 +1,4 @@
-//! Notices transactions that stay prepared, and so keep their keys locked.
+//! Notices transactions that stay prepared. They keep their keys locked, unless they have committed early.
 
 use keypact_features::Doubt;
 use keypact_protocol::Context;
@@ -19,7 +19,7 @@ pub(super) fn observe(node: &Node, context: Context) -> Vec<Report> {
     let now_ms = node.shared.peers.clock.base().unix_ms(context);
     let partitions = node.plane.groups.partitions_not_led_elsewhere();
     let mut doubts = node.transactions.oldest_doubts(partitions, now_ms, AGE_MAX_MS);
-    doubts.compact_sort_by_key(|doubt| core::cmp::Reverse(doubt.oldest_age_ms));
+    doubts.compact_sort_by_key(|doubt| core::cmp::Reverse(doubt.age_ms));
     doubts.into_iter().take(REPORTS_MAX).map(report).collect()
 }
 
