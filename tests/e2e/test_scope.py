@@ -90,9 +90,6 @@ def test_a_cluster_client_lists_each_key_once_whatever_becomes_of_the_partitions
     nodes = make_hosts(3, "--partitions", 3, "--own-ports").nodes
     first = nodes[0]
     fill(first)
-    # A node lists all keys at its own port until it has learned of the shares.
-    for node in nodes:
-        own_ports(node, 3)
     addresses = own_ports(first, 3)
     assert_divided(first, addresses)
     with redis.RedisCluster(first.host, PORT, password=first.password) as client:

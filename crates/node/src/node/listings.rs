@@ -63,18 +63,14 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn uses_own_ports(&self) -> bool {
-        self.shared.catalog.tables().has_own_ports() || self.shared.options.location.own_port().is_wanted()
+        self.shared.uses_own_ports()
     }
 
     /// Whether a node with one core should listen on its own port now. With a single primary, `CLUSTER` names none.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_own_port(&self) -> bool {
-        let catalog = &self.shared.catalog;
-        let default = catalog.database(catalog.databases().default_number());
-        self.uses_own_ports()
-            && catalog.data_nodes().count() > 1
-            && default.is_some_and(|default| default.groups.len() > 1)
+        self.shared.needs_own_ports()
     }
 
     /// Lets `CLUSTER` name this node's own port, on which the driver now listens.

@@ -5,6 +5,7 @@ mod cores;
 mod host_loss;
 mod hosts;
 mod resends;
+mod shares;
 
 use keypact_catalog::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};
 

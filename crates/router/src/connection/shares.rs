@@ -18,22 +18,26 @@ impl Connection {
     }
 
     /// Keypact's own tools, including released ones, begin with `SESSION SET LATEST`, and must see all keys at any address.
-    fn lists_share(&self, shared: &Shared) -> bool {
+    fn may_list_share(&self, shared: &Shared) -> bool {
         self.queue.is_at_own_port
             && !self.queue.reads_latest
             && !shared.options.local_scans
-            && shared.catalog.tables().has_shares()
+            && shared.may_have_shares()
     }
 
     /// `None` stands for all keys.
     pub(super) fn share_for(&self, command: &Command, shared: &Shared) -> Option<Share> {
-        let is_partial = self.lists_share(shared) && is_listing(command);
-        is_partial.then(|| shared.catalog.tables().shares().of(shared.options.config.id))
+        if self.may_list_share(shared) && is_listing(command) {
+            shared.catalog.tables().share_of(shared.options.config.id)
+        } else {
+            None
+        }
     }
 
-    /// Whether the catalog must be confirmed first. The client's map may come from a node which knows that this one has inherited a share.
+    /// Whether the catalog must be confirmed first. The client's map may come from a node which knows of the first shares, or knows
+    /// that this node has inherited one.
     pub(super) fn doubts_share(&self, Request { header, command }: &Request, shared: &Shared) -> bool {
-        self.lists_share(shared)
+        self.may_list_share(shared)
             && begins_listing(command)
             && shared.leases.catalog_confirmed_ns() < Some(header.arrived_ns)
     }

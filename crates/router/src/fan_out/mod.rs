@@ -123,8 +123,8 @@ impl FanOut {
         if !command.spec().flags.contains(Flags::KEYSPACE) {
             return false;
         }
-        let may_be_partial = shared.options.local_scans
-            || (share::is_listing(command) && shared.catalog.tables().has_shares());
+        let may_be_partial =
+            shared.options.local_scans || (share::is_listing(command) && shared.may_have_shares());
         let sole = shared.catalog.routes().sole_group(database).filter(|_| !may_be_partial);
         match command.spec().name {
             _ if drops_indexes(command, database, &shared.catalog) => true,

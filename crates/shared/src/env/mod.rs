@@ -225,6 +225,24 @@ impl Shared {
     pub fn awaits_catalog(&self) -> bool {
         Feature::Keyspaces.is_in(self.options.format) && !self.catalog.is_founded()
     }
+
+    /// Whether the cluster has turned the own ports on, or this node's setting is about to.
+    pub fn uses_own_ports(&self) -> bool {
+        self.catalog.tables().has_own_ports() || self.options.location.own_port().is_wanted()
+    }
+
+    /// Whether cluster clients need own ports, because they may see several primaries.
+    pub fn needs_own_ports(&self) -> bool {
+        let default = self.catalog.database(self.catalog.databases().default_number());
+        self.uses_own_ports()
+            && self.catalog.data_nodes().count() > 1
+            && default.is_some_and(|default| default.groups.len() > 1)
+    }
+
+    /// Whether the slots have been divided into shares, or the catalog's leader may have done that without this node knowing it yet.
+    pub fn may_have_shares(&self) -> bool {
+        self.catalog.tables().has_shares() || self.needs_own_ports()
+    }
 }
 
 /// The environment of one event.
