@@ -134,6 +134,32 @@ def test_no_counter_falls_while_cores_hang_crash_and_restart(make_services, at_e
         assert connections[victim - 1]("CONFIG", "GET", "slowlog-max-len", "maxmemory")[1::2] == [b"209715200", b"77"]
 
 
+def test_a_restarted_first_core_shows_the_counters_of_the_host_to_its_first_client(make_services, at_each_core):  # noqa: F811
+    # The other hosts keep the catalog's quorum, so that both cores can answer throughout.
+    service = make_services(3, init=["--cores", 2]).nodes[0]
+    one, two = at_each_core(service, 2)
+    seen = info(two)
+    os.kill(int(core_info(service, 1)["process_id"]), signal.SIGKILL)
+    with pytest.raises(ConnectionError):
+        one("PING")
+
+    def reaches_first_core():
+        nonlocal seen
+        # A burst without pauses, because the core meets its sibling soon after its start.
+        for _ in range(50):
+            with service.connect() as connection:
+                figures = info(connection)
+            assert figures["run_id"] == seen["run_id"]
+            for name in COUNTERS:
+                assert int(figures[name]) >= int(seen[name]), name
+            seen = figures
+            if figures["keypact_core"] == "1":
+                return True
+        return False
+
+    wait_for(reaches_first_core, "the first core to take clients again")
+
+
 def test_logs_monitors_and_saves_cover_the_host(make_services, at_each_core):  # noqa: F811
     [service] = make_services(1, init=["--cores", 2, "--partitions", 2]).nodes
     one, two = at_each_core(service, 2)

@@ -246,8 +246,10 @@ impl Dispatcher {
     }
 
     fn offer_in_round(&mut self, client: &Accepted) -> bool {
+        let needs_last_resort = !self.cores.values().any(CoreLink::is_preferred);
         while let Some(number) = self.round.pop() {
-            if self.cores[&number].offer(client) {
+            let core = &self.cores[&number];
+            if (core.is_preferred() || needs_last_resort) && core.offer(client) {
                 return true;
             }
         }

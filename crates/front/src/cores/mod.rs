@@ -230,8 +230,7 @@ impl Cores {
 
     /// Whether a sibling may yet report a `CONFIG SET` that came before this process started.
     fn awaits_parameters(&self, host: &Host) -> bool {
-        self.count > 1
-            && (self.siblings.is_empty() || !self.knows_siblings(host))
+        !self.has_met_siblings(host)
             && host.platform.now_ns() < self.started_ns + PARAMETERS_WAIT_NS
             && host.node.members().siblings().next().is_some()
     }
@@ -336,6 +335,13 @@ impl Cores {
     pub fn knows_siblings(&self, host: &Host) -> bool {
         let members = host.node.members();
         members.siblings().all(|node| self.siblings.contains_key(&node) || !members.is_alive(node))
+    }
+
+    /// As [`Cores::knows_siblings`], but one of them must have reported, unless the service has a single core. A core that has just
+    /// started hears no sibling yet, and cannot tell that from all of them being down.
+    #[doc(hidden)]
+    pub fn has_met_siblings(&self, host: &Host) -> bool {
+        self.count <= 1 || (!self.siblings.is_empty() && self.knows_siblings(host))
     }
 
     /// At the first core: why another one cannot serve. During a rolling upgrade the others cannot join yet, and must not hold it up.

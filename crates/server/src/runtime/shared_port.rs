@@ -22,7 +22,7 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Accepts clients from when this core can serve them until it is removed from the cluster. The first core does at once, so
-    /// that a service without a quorum still answers, and can be joined.
+    /// that a service without a quorum still answers, and can be joined. Until a core has met its siblings, the supervisor prefers them.
     pub(super) async fn accept_on_shared_port(self: Rc<Self>, address: SocketAddr) {
         while !self.takes_shared_clients() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -38,8 +38,24 @@ impl Engine {
         };
         tokio::select! {
             Err(error) = accept => self.fail(error),
+            () = self.announce_siblings_met(supervisor.as_ref()) => {}
             () = self.removal() => {}
         }
+    }
+
+    /// Tells the supervisor once this core has met its siblings. Before that, its `INFO` would lack the host's counters and `run_id`.
+    /// It never returns, because that would withdraw the announcement.
+    async fn announce_siblings_met(&self, supervisor: Option<&SupervisorLink>) {
+        while !self.has_met_siblings() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let _announcement = supervisor.map(SupervisorLink::announce_siblings_met);
+        std::future::pending::<()>().await;
+    }
+
+    fn has_met_siblings(&self) -> bool {
+        let front = &self.core.borrow().front;
+        front.cores.has_met_siblings(&front.host)
     }
 
     /// Takes the sockets that the supervisor has accepted.

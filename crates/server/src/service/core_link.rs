@@ -132,7 +132,7 @@ impl CoreLink {
 
     /// Whether it may have commands of its own clients in flight.
     pub(crate) fn has_clients(&self) -> bool {
-        matches!(self.stage, Stage::Running | Stage::TakingClients)
+        matches!(self.stage, Stage::Running | Stage::TakingClients | Stage::LastResort)
     }
 
     /// Lets the core end, if it waits for that.
@@ -144,7 +144,12 @@ impl CoreLink {
     }
 
     pub(crate) fn takes_clients(&self) -> bool {
-        self.stage == Stage::TakingClients && self.silence < SILENCE_MAX
+        matches!(self.stage, Stage::TakingClients | Stage::LastResort) && self.silence < SILENCE_MAX
+    }
+
+    /// Whether it takes clients, and not only as a last resort.
+    pub(crate) fn is_preferred(&self) -> bool {
+        self.takes_clients() && self.stage != Stage::LastResort
     }
 
     /// Returns whether the core takes clients, and its queue had room for this one.
@@ -187,6 +192,16 @@ mod tests {
         core.write_all(&[Stage::TakingClients as u8]).unwrap();
         link.exchange(SILENCE_MAX);
         assert!(link.offer(&client()));
+    }
+
+    #[test]
+    fn a_last_resort_takes_clients_but_is_not_preferred() {
+        let (mut link, mut core) = taking_clients();
+        assert!(link.is_preferred());
+        core.write_all(&[Stage::LastResort as u8]).unwrap();
+        link.exchange(Duration::ZERO);
+        assert!(!link.is_preferred());
+        assert!(link.offer(&client()) && link.take_back().is_none());
     }
 
     #[test]

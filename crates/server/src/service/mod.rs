@@ -42,11 +42,14 @@ enum Stage {
     TakingClients,
     /// It is stopping and has answered its clients. It serves its siblings until [`Notice::Release`].
     Drained,
+    /// It takes clients only if no core is at [`Stage::TakingClients`], because it has yet to hear from its siblings.
+    LastResort,
 }
 
 impl Stage {
     fn from_byte(byte: u8) -> Stage {
-        let mut running = [Stage::Running, Stage::TakingClients, Stage::Drained].into_iter();
+        let mut running =
+            [Stage::Running, Stage::TakingClients, Stage::Drained, Stage::LastResort].into_iter();
         running.find(|stage| *stage as u8 == byte).unwrap_or(Stage::OutsideEventLoop)
     }
 }

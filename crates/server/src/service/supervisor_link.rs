@@ -38,6 +38,7 @@ struct Shared {
 struct Activity {
     is_in_event_loop: bool,
     takes_clients: bool,
+    has_met_siblings: bool,
     /// It stays set, because the process ends after a planned stop.
     is_drained: bool,
 }
@@ -48,7 +49,8 @@ impl Activity {
             (false, _) => Stage::OutsideEventLoop,
             (true, _) if self.is_drained => Stage::Drained,
             (true, false) => Stage::Running,
-            (true, true) => Stage::TakingClients,
+            (true, true) if self.has_met_siblings => Stage::TakingClients,
+            (true, true) => Stage::LastResort,
         }
     }
 }
@@ -114,6 +116,11 @@ impl SupervisorLink {
     /// Until the result is dropped, the supervisor passes clients to this core.
     pub(crate) fn ask_for_clients(&self) -> Announcement {
         Announcement::new(self, |activity| &mut activity.takes_clients)
+    }
+
+    /// Until the result is dropped, this core gets its turn among those that take clients. Otherwise it is their last resort.
+    pub(crate) fn announce_siblings_met(&self) -> Announcement {
+        Announcement::new(self, |activity| &mut activity.has_met_siblings)
     }
 
     pub(crate) fn beat(&self) {
