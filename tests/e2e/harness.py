@@ -42,6 +42,15 @@ def wait_for(condition, what="a condition", timeout=30):
         time.sleep(0.05)
 
 
+def healthy_status(cli, *flags, timeout=0):
+    """The JSON of `status --check`, run by `keypact` or a node's `cli`. Without a timeout it must pass at once."""
+    deadline = time.monotonic() + timeout
+    while (done := cli("status", "--check", "--json", *flags, check=False)).returncode != 0:
+        assert time.monotonic() < deadline, f"the cluster is not healthy after {timeout} s:\n{done.stderr}"
+        time.sleep(0.05)
+    return json.loads(done.stdout)
+
+
 class Up:
     """A context manager around `keypact up ARGS`, with `directory` as its working directory. It serves once entered."""
 
@@ -287,11 +296,7 @@ class Node:
 
     def wait_healthy(self, *flags, timeout=30):
         """The JSON of `status --check`, once that passes. A new or restarted replica is behind for a moment."""
-        deadline = time.monotonic() + timeout
-        while (done := self.cli("status", "--check", "--json", *flags, check=False)).returncode != 0:
-            assert time.monotonic() < deadline, f"waited {timeout} s for a healthy cluster:\n{done.stderr}"
-            time.sleep(0.05)
-        return json.loads(done.stdout)
+        return healthy_status(self.cli, *flags, timeout=timeout)
 
     def lead(self):
         """Makes this node the leader of `default`. A leader that runs a release refuses until this node has caught up."""

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import redis
 from feeds import call, create
-from harness import BINARY, Connection, Error, keypact, up, wait_for
+from harness import BINARY, Connection, Error, healthy_status, keypact, up, wait_for
 from playwright.sync_api import expect
 from ports import is_free
 from sample_data import check_other_state, contents, fill, run
@@ -276,12 +276,7 @@ def test_up_offers_cores_and_the_advisor_names_the_idle_ones(tmp_path):
     with up(tmp_path, "--cores", 2, port=next(filter(are_free, range(2000, 6000, 10)))) as port:
         with Connection("127.0.0.1", port) as connection:
             run(connection, *(f"SET key-{number} v" for number in range(100)))
-
-        def healthy_status():
-            done = keypact("status", "--json", "--check", "--port", port, check=False)
-            return done.returncode == 0 and json.loads(done.stdout)
-
-        status = wait_for(healthy_status, "the new cores to reach each other")
+        status = healthy_status(keypact, "--port", port, timeout=30)
         assert sorted(node["core"]["number"] for node in status["nodes"]) == [1, 1, 1, 2, 2, 2]
         advice = json.loads(keypact("advise", "--keyspace", "default", "--json", "--port", port, timeout=280).stdout)
         assert advice["requirements"]["nodes"] == 3
