@@ -274,10 +274,11 @@ def test_up_offers_cores_and_the_advisor_names_the_idle_ones(tmp_path):
         return all(is_free(port + service) for port in range(first, first + 900, 100) for service in range(3))
 
     with up(tmp_path, "--cores", 2, port=next(filter(are_free, range(2000, 6000, 10)))) as port:
+        # The announcement means that all cores have joined, and reach each other.
+        status = healthy_status(keypact, "--port", port)
+        assert sorted(node["core"]["number"] for node in status["nodes"]) == [1, 1, 1, 2, 2, 2]
         with Connection("127.0.0.1", port) as connection:
             run(connection, *(f"SET key-{number} v" for number in range(100)))
-        status = healthy_status(keypact, "--port", port, timeout=30)
-        assert sorted(node["core"]["number"] for node in status["nodes"]) == [1, 1, 1, 2, 2, 2]
         advice = json.loads(keypact("advise", "--keyspace", "default", "--json", "--port", port, timeout=280).stdout)
         assert advice["requirements"]["nodes"] == 3
         assert any("leaves 3 of the 6 cores" in note for note in advice["notes"]), advice["notes"]

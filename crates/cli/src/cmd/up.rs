@@ -22,6 +22,7 @@ use crate::regions::{self, LOCAL_RTT_MS, Site, Spread, node_table};
 use crate::{signals, variables, version};
 use watch::Watch;
 
+mod readiness;
 mod watch;
 
 const AFTER: &str = "\
@@ -112,7 +113,7 @@ impl Up {
                 fleet.start(index)?;
             }
         }
-        let answers = match fleet.wait_until_serving(&events) {
+        let answers = match readiness::wait(&mut fleet, &events) {
             Ok(answers) => answers,
             Err(mut failure) => {
                 fleet.stop(&events);
