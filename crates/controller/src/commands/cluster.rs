@@ -169,8 +169,7 @@ impl<'a> SlotMap<'a> {
     fn with_addresses(mut self, cx: &Services<'_>) -> SlotMap<'a> {
         let catalog = cx.catalog();
         let options = cx.options();
-        let uses_own_ports = catalog.tables().has_own_ports() || options.location.own_port().is_wanted();
-        if uses_own_ports && !options.gateway && !options.local_scans {
+        if cx.uses_own_ports() && !options.gateway && !options.local_scans {
             self.name_idle_holders(catalog);
             self.choose_addresses(catalog);
         } else {

@@ -87,6 +87,10 @@ impl<'a> Services<'a> {
         &self.env.shared.options
     }
 
+    pub fn uses_own_ports(&self) -> bool {
+        self.env.shared.uses_own_ports()
+    }
+
     #[inline]
     pub fn counters(&mut self) -> &mut Counters {
         &mut self.env.shared.counters
