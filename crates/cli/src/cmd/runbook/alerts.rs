@@ -196,7 +196,8 @@ pub(super) const ALERTS: &[Alert] = &[
             meaning: "A named reader's cursor is older than the changes that its feed retains.",
             steps: &[
                 Step::command("See the reader's error.", "keypact feed --readers"),
-                Step::advice("A continuous backup or standby [takes a new copy by itself](#follower_gap). Any other reader must [start from a copy](../build/change-feeds.md)."),
+                Step::advice("A continuous backup or standby [takes a new copy by itself](#follower_gap). Any other reader must [start from a copy](../build/change-feeds.md#start-from-a-copy)."),
+                Step::advice("The nodes keep a named reader's unread changes on disk. If a log warns that they were dropped, free disk space or raise [`feed_disk_bytes`](../reference/settings.md#limits)."),
                 Step::command("Let the feed retain more.", "keypact keyspace alter KEYSPACE --feed SIZE"),
             ],
         },
