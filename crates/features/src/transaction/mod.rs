@@ -35,7 +35,7 @@ use computation::Computed;
 use driver::Driver;
 pub(crate) use inspect::TransactionStats;
 use inspect::{Survey, Tables};
-use keypact_catalog::{Feature, Member, System};
+use keypact_catalog::{Feature, Member, PlacementState, Replication, System};
 use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
@@ -123,6 +123,21 @@ fn is_dividing_keys(cx: &Services<'_>) -> bool {
             && relocation.policy.supports_transactions()
             && (relocation.targets.len() > 1 || relocation.purpose.keeps_sources())
     })
+}
+
+/// Whether this node, as the group's leader, has too few live followers to commit an entry. Transactions do not wait for such a group,
+/// because they would keep their locks in healthy partitions meanwhile.
+///
+/// Only a leader-follower group stays in that state. A Raft leader steps down, and a chain drops its failed members.
+fn lacks_followers(cx: &Services<'_>, group: GroupId) -> bool {
+    let group = cx.catalog().group(group);
+    let Some(group) = group.filter(|group| group.policy.replication == Replication::LeaderFollower) else {
+        return false;
+    };
+    // During a move, the group may have its old or its new members. These counts favour it in either case.
+    let settled = group.replicas.iter().filter(|replica| replica.state == PlacementState::Active).count();
+    let alive = group.replicas.iter().filter(|it| it.node == cx.id() || cx.peers().is_alive(it.node)).count();
+    alive < settled.min(usize::from(group.policy.acks) + 1)
 }
 
 /// Writes above this size are staged in parts of this size: 1 MiB with the default value limit.
@@ -373,7 +388,7 @@ impl Transactions {
             Message::Protocol { from, to, message } => {
                 cx.learn_leader(from, peer, Some(peer));
                 match self.site(cx, to) {
-                    Some((site, _)) => site.receive(from, message),
+                    Some((site, _)) => site.receive(cx, from, message),
                     None => self.redirect(cx, peer, to),
                 }
             }

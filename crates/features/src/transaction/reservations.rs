@@ -156,7 +156,7 @@ impl Reservation {
         }
         let writes = trial.bytes() > 0;
         let config = &cx.options().config;
-        if writes && cx.is_backpressured(group) {
+        if writes && (cx.is_backpressured(group) || super::lacks_followers(cx, group)) {
             return Err(Response::Failed);
         }
         if trial.bytes() > STAGED_BYTES_MAX {
@@ -490,6 +490,10 @@ impl Reservations {
             }
         }
         self.end_where(cx, &|reservation| reservation.idle_ticks > LEASE_TICKS);
+        if super::lacks_followers(cx, self.group) {
+            // Before its first round, a reservation may be waiting for entries that cannot commit.
+            self.end_where(cx, &|reservation| reservation.claim.is_some());
+        }
     }
 
     pub(super) fn end_all_of(&mut self, cx: &mut Services<'_>, node: NodeId) {

@@ -173,6 +173,53 @@ fn a_commit_that_a_partition_cannot_apply_is_not_acknowledged() {
     }
 }
 
+/// Leaves `b` with a leader that cannot commit, sends these commands, and checks that the transaction hardly delays a reader of `a`.
+fn assert_stalled_partition_blocks_no_other(stuck_write: Option<&str>, queued: [&str; 2]) {
+    let Roles { mut cluster, coordinator, client, .. } = Roles::new("leader-follower ACKS 2");
+    cluster.crash(coordinator, true);
+    assert_eq!(cluster.call(client, 7, "MSET a:other 2 default-key 2"), Value::ok());
+    if let Some(text) = stuck_write {
+        assert_eq!(cluster.run(client, 7, text), "nothing");
+    }
+    for text in ["READWRITE", "MULTI"].into_iter().chain(queued) {
+        cluster.call(client, SESSION, text);
+    }
+    let transaction = cluster.ask(client, SESSION, "EXEC");
+    for _ in 0..10 {
+        cluster.settle();
+        let read = cluster.ask(client, 8, "GET a:k");
+        cluster.advance(500);
+        assert_eq!(cluster.told(read), "old");
+    }
+    assert_eq!(cluster.until_told(&[transaction]), ["-TRYAGAIN"]);
+
+    cluster.start(coordinator);
+    assert_eq!(cluster.call(client, 8, "MGET a:k b:k"), Value::Array(vec![Value::bulk("old"); 2]));
+    assert_eq!(cluster.call(client, 8, "MSET a:k new b:k new"), Value::ok());
+}
+
+#[test]
+fn a_transaction_that_writes_at_a_leader_without_followers_frees_its_other_keys() {
+    assert_stalled_partition_blocks_no_other(None, ["SET a:k new", "SET b:k new"]);
+}
+
+#[test]
+fn a_transaction_that_must_prepare_a_read_at_a_leader_without_followers_frees_its_other_keys() {
+    assert_stalled_partition_blocks_no_other(None, ["SET a:k new", "GET b:k"]);
+}
+
+#[test]
+fn a_transaction_behind_a_write_that_cannot_commit_frees_its_other_keys() {
+    assert_stalled_partition_blocks_no_other(Some("SET b:other 2"), ["SET a:k new", "SET b:k new"]);
+}
+
+#[test]
+fn a_leader_without_followers_still_serves_a_transaction_that_only_reads() {
+    let Roles { mut cluster, coordinator, client, .. } = Roles::new("leader-follower ACKS 2");
+    cluster.crash(coordinator, true);
+    assert_eq!(cluster.call(client, 8, "MGET a:k b:k"), Value::Array(vec![Value::bulk("old"); 2]));
+}
+
 #[test]
 fn a_repeated_transaction_gives_its_session_the_first_ones_writes() {
     for policy in POLICIES {

@@ -37,6 +37,8 @@ const BACKLOG_MAX: usize = 8_192;
 const VOTE_MS: u64 = 2_500;
 /// Slow syncs extend the timeouts by at most this much, because keys stay locked while a vote is missing.
 const PATIENCE_MS_MAX: u64 = 20_000;
+/// The vote of a participant that cannot log anything.
+const UNLOGGED_REFUSAL: Body = Body::Vote { epoch: 0, vote: Vote::No { why: Refusal::Stale } };
 
 enum Machine {
     Participant(Box<Participant>),
@@ -181,8 +183,13 @@ impl Site {
         self.backlog.push_back(Task::Commit { id, writers, is_early });
     }
 
-    pub(super) fn receive(&mut self, from: GroupId, message: protocol::Message) {
-        if self.backlog.len() < BACKLOG_MAX {
+    pub(super) fn receive(&mut self, cx: &Services<'_>, from: GroupId, mut message: protocol::Message) {
+        if matches!(message.body, Body::Prepare { .. }) && super::lacks_followers(cx, self.group) {
+            // The coordinator repeats its request, so this also ends an attempt whose prepare is stuck in the log. The vote needs no
+            // record: it counts only before the decision, when the coordinator may abort for any reason.
+            message.body = UNLOGGED_REFUSAL;
+            self.output.messages.push((from, message));
+        } else if self.backlog.len() < BACKLOG_MAX {
             self.backlog.push_back(Task::Message(from, message));
         }
     }
@@ -466,9 +473,7 @@ impl Site {
                 // The keyspace was dropped, and its share of the transaction with it.
                 message.body = match message.body {
                     Body::Commit => Body::Applied { answer: None },
-                    Body::Prepare { .. } | Body::Once { .. } => {
-                        Body::Vote { epoch: 0, vote: Vote::No { why: Refusal::Stale } }
-                    }
+                    Body::Prepare { .. } | Body::Once { .. } => UNLOGGED_REFUSAL,
                     _ => continue,
                 };
                 link.send(cx, cx.id(), Message::Protocol { from: to, to: self.group, message });
