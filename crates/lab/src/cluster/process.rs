@@ -20,6 +20,9 @@ use crate::node::process::{NodeReply, NodeRequest};
 use crate::node::states::{Samples, StateWatch, catalog_hash};
 use crate::scenarios::members;
 
+/// Counts the processes whose clock the lab has set wrong, for the whole run or until it is set back.
+pub(super) const CLOCK_HOURS_WRONG: &str = "clock-hours-wrong";
+
 pub(crate) struct ClusterProcess {
     driver: NodeDriver<dyn Engine>,
     /// The clocks at its last step.
@@ -266,7 +269,7 @@ impl Process for ClusterProcess {
         counters.add("forwarded-by-gateway", if self.node().options().gateway { node.forwarded } else { 0 });
         counters.add("command-resent", self.node().figures().resent_commands);
         counters.add("relayed", self.node().figures().relayed_frames);
-        counters.add("clock-hours-wrong", self.has_wrong_clock.into());
+        counters.add(CLOCK_HOURS_WRONG, self.has_wrong_clock.into());
         counters.add("checkpoint", node.checkpoints);
         counters.add("snapshot-installed", node.snapshots_installed);
         counters.add(FULL_DISK_BYPASSED, self.driver.logged(FULL_DISK_BYPASSED));

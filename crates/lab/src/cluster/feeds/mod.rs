@@ -27,6 +27,7 @@ pub(super) use self::switches::SwitchWatch;
 use self::writer::Writer;
 use super::admin::Admin;
 use super::keyspace::{Keyspace, Replication};
+use super::process::CLOCK_HOURS_WRONG;
 use super::swarm::plan::Plan;
 use super::swarm::presets::PresetWorld;
 use super::swarm::settings::Setting;
@@ -87,6 +88,9 @@ pub(super) fn draw_clients(plan: &mut Plan, random: &mut Random) -> (FeedClients
 /// Checks the order of the changes' times, which holds only if no clock has jumped or been rebased.
 pub(super) fn check_times(world: &PresetWorld<FeedClients, SwitchWatch>) -> Result<(), Violation> {
     let Some(violation) = &world.clients().workload.facts.time_violation else { return Ok(()) };
-    let is_excused = world.faults().of(FaultKind::Jump) > 0 || world.counters().of(CLOCK_REBASED) > 0;
+    let has_jumped = world.faults().of(FaultKind::Jump) > 0 || world.counters().of(CLOCK_HOURS_WRONG) > 0;
+    // Skew seldom causes a rebase, but it is what shows a time that ignores its causes. So it excuses nothing by itself.
+    let is_rebased_by_skew = world.faults().of(FaultKind::Skew) > 0 && world.counters().of(CLOCK_REBASED) > 0;
+    let is_excused = has_jumped || is_rebased_by_skew;
     if Exemption::MostClocksWrong.applies(is_excused) { Ok(()) } else { Err(violation.clone()) }
 }

@@ -20,6 +20,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 
+use super::clocks::CLUSTER_TIME_VERSION;
 use super::conditions::Conditions;
 use super::features::Feature;
 use super::health::Reports;
@@ -104,6 +105,11 @@ impl Keyspace {
         self.database == 0 && self.name != "default"
     }
 
+    /// Whether its keys may ever have been in the partitions of `default`.
+    fn may_be_in_default(&self) -> bool {
+        self.name == "default" || self.may_have_left
+    }
+
     /// Whether it owns one of the two databases that `SWAPDB` exchanges.
     pub(super) fn is_swapped(&self) -> bool {
         (1..=2).contains(&self.database)
@@ -159,8 +165,6 @@ pub(super) struct Stage {
     pub(super) clocks_jump: bool,
     /// Whether that has happened by now.
     pub(super) were_most_clocks_wrong: bool,
-    /// Whether a partition's clock was rebased.
-    pub(super) has_rebased: bool,
     pub(super) conditions: Conditions,
     pub(super) faults: FaultRecord,
     /// The number of replies that [`Stage::screen`] has seen.
@@ -194,14 +198,12 @@ pub(super) struct Stage {
     pub(super) fills_disks: bool,
     /// Whether the feeds hold only a few changes in memory.
     pub(super) has_small_feeds: bool,
-    /// Whether a partition's clock was rebased before the upgrade, so that its feed has not repeated its times.
-    pub(super) has_unrecorded_rebase: bool,
+    /// Whether the clocks allowed for a rebase before the upgrade, after which a feed does not repeat its times.
+    pub(super) may_have_unrecorded_rebase: bool,
     /// When a node last said that it did not know the cluster's time. Clients may wait for that to end, but it excuses nothing.
     pub(super) last_unconfirmed_ns: Option<u64>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
     pub(super) stops: BTreeMap<NodeId, Vec<String>>,
-    /// By keyspace name, when a node last ran with such a replica.
-    pub(super) last_stop_ns: BTreeMap<String, u64>,
     /// The node that has such a replica and a damaged disk, from which it may be unable to reload.
     pub(super) stopped_on_damaged_disk: Option<NodeId>,
     pub(super) backups: Vec<Backup>,
@@ -260,12 +262,36 @@ impl Stage {
         self.site(site.at) == site && !self.keyspace(site).is_being_reset()
     }
 
-    /// Whether a bug kept a replica of the site's keyspace stopped at or after that time.
-    pub(super) fn was_stopped(&self, site: Site, since_ns: u64) -> bool {
-        let keyspace = self.keyspace(site);
-        let was_stopped = |name: &str| self.last_stop_ns.get(name) >= Some(&since_ns);
-        (was_stopped(&keyspace.name) || (keyspace.may_have_left && was_stopped("default")))
-            && self.faults.has_injected_panic(&self.faults.whole_cluster())
+    /// Whether an injected panic may have kept a partition with the site's keys stopped during the call.
+    pub(super) fn may_have_stopped(&self, site: Site, call: Span) -> bool {
+        let mut sites = vec![site];
+        if self.keyspace(site).may_be_in_default() {
+            let sharing = (0..self.keyspaces.len()).filter(|at| self.keyspaces[*at].may_be_in_default());
+            sites.extend(sharing.map(|at| self.site(at)));
+        }
+        self.faults.may_have_stopped(&self.scope(&sites, None), call)
+    }
+
+    /// Whether the injected faults of the clocks allow for a partition to have rebased its times.
+    pub(super) fn may_have_rebased(&self) -> bool {
+        self.faults.may_have_rebased(self.outvoted_clock())
+    }
+
+    /// The node whose clock is hours wrong, unless an old release may follow that clock.
+    fn outvoted_clock(&self) -> Option<NodeId> {
+        let is_outvoted = self.has(Feature::WrongClock) && !self.began_below(CLUSTER_TIME_VERSION);
+        is_outvoted.then_some(NodeId(self.wrong_clock as u64 + 1))
+    }
+
+    /// Adds what decides on the excuses for a rebase to the description of a copy's difference.
+    pub(super) fn with_clocks(&self, difference: &str) -> String {
+        format!(
+            "{difference}; the clocks' errors spread over {} ms without {:?}; a rebase is possible: {}, before the upgrade: {}",
+            self.faults.clock_spread_ms(self.outvoted_clock()),
+            self.outvoted_clock(),
+            self.may_have_rebased(),
+            self.may_have_unrecorded_rebase
+        )
     }
 
     /// The keyspaces that may hold the keys of these sites, their replicas, and a client's node. Without sites, it is the whole cluster.
@@ -323,6 +349,11 @@ impl Stage {
 
     pub(super) fn timeout_ns(&self) -> u64 {
         if self.have_faults_ended { 3 * TIMEOUT_NS } else { TIMEOUT_NS }
+    }
+
+    /// Whether the seed has an upgrade from a release below this cluster version.
+    pub(super) fn began_below(&self, version: u32) -> bool {
+        self.has(Feature::Upgrade) && self.variations.released_version < version
     }
 
     /// Whether, in a seed with an upgrade, a node has run below this cluster version at or after that time.

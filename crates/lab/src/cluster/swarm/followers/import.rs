@@ -122,8 +122,9 @@ impl Follower for Import {
             Exemption::ExpiredAfterImport
                 .applies(entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms < horizon_ms))
         };
+        let may_shift = || Exemption::ClocksSetBack.applies(stage.may_have_rebased());
         let difference =
-            copy.difference(&source, || Exemption::ClocksSetBack.applies(stage.has_rebased), expires_soon);
+            copy.difference(&source, may_shift, expires_soon).map(|text| stage.with_clocks(&text));
         stage.counters.add("import-compared", 1);
         require_no_difference(difference, "success-is-complete")?;
         Ok(true)

@@ -255,7 +255,7 @@ impl Witnesses {
         };
         let cluster =
             Contents::of(cluster.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));
-        let may_shift = || Exemption::OldFeedTimes.applies(stage.has_unrecorded_rebase);
+        let may_shift = || Exemption::OldFeedTimes.applies(stage.may_have_unrecorded_rebase);
         let Some(difference) = copy.difference(&cluster, may_shift, is_exempt) else {
             stage.counters.add("copy-compared", 1);
             return Ok(true);
@@ -265,7 +265,7 @@ impl Witnesses {
             self.difference.get_or_insert(Difference { text: difference, since_ns: now_ns, rounds: 0 });
         seen.rounds += 1;
         let is_early = now_ns < seen.since_ns + SETTLE_NS || seen.rounds < SETTLE_ROUNDS;
-        require(is_early, "copy-equals-store", || seen.text.clone())?;
+        require(is_early, "copy-equals-store", || stage.with_clocks(&seen.text))?;
         Ok(false)
     }
 }

@@ -20,6 +20,8 @@ const STALL_NS: u64 = SECOND_NS + DRIFT_NS;
 const DRIFT_NS: u64 = 10 * MILLISECOND_NS;
 /// A renewal may wait for a tick of 100 ms, and then takes four trips.
 const RENEWAL_NS: u64 = 200 * MILLISECOND_NS;
+/// A node sets its time back only if that is more than `clock_skew_bound_ms`, which is 500, ahead of some clock. The rest allows for drift.
+const REBASE_SPREAD_MS: u64 = 400;
 
 impl FaultRecord {
     /// Whether a fault or an operation touched the scope or the catalog during the call, or so recently that they may not have settled.
@@ -51,9 +53,18 @@ impl FaultRecord {
             || self.has_any(self.unsettled_since_ns(scope, scan), scan.now_ns, is_move)
     }
 
-    /// Whether the test has sent a command that panics to one of the scope's keyspaces.
-    pub(in crate::cluster::swarm) fn has_injected_panic(&self, scope: &Scope) -> bool {
-        self.has_any(0, 0, |fault| matches!(fault, Fault::Panic(_)) && scope.is_touched_by(fault))
+    /// Whether an injected panic may have kept a partition of the scope's keyspaces stopped during the call. A stop lasts until the
+    /// operator's refusal has an effect. The operator repeats that request meanwhile, so the cluster does not settle before then.
+    pub(in crate::cluster::swarm) fn may_have_stopped(&self, scope: &Scope, call: Span) -> bool {
+        let is_panic = |fault: &Fault| matches!(fault, Fault::Panic(_)) && scope.is_touched_by(fault);
+        // Most seeds have no panic, and the first question is much cheaper.
+        self.has_any(0, call.now_ns, is_panic)
+            && self.has_any(self.unsettled_since_ns(&self.whole_cluster(), call), call.now_ns, is_panic)
+    }
+
+    /// Whether the wall clocks have differed or jumped enough for a partition to rebase its times. The clock of `outvoted` does not count.
+    pub(in crate::cluster::swarm) fn may_have_rebased(&self, outvoted: Option<NodeId>) -> bool {
+        self.clock_spread_ms(outvoted) > REBASE_SPREAD_MS
     }
 
     /// Whether any node may have been unable to reach one of the scope's nodes at or after `since_ns`.

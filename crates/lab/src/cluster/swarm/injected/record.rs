@@ -36,6 +36,8 @@ pub(super) enum Fault {
     FeedRestart(String),
     /// The test sent a command that panics to a key with this prefix.
     Panic(String),
+    /// The test wrote a value that panics whenever it is indexed to a key with this prefix. That stops no replica.
+    Poison(String),
 }
 
 /// Both ends belong to it.
@@ -60,7 +62,7 @@ impl Scope {
             }
             Fault::Link(from, to) => self.nodes.contains(from) && self.nodes.contains(to),
             Fault::Operation => true,
-            Fault::Change(name) | Fault::FeedRestart(name) | Fault::Panic(name) => {
+            Fault::Change(name) | Fault::FeedRestart(name) | Fault::Panic(name) | Fault::Poison(name) => {
                 self.keyspaces.contains(name)
             }
         }
@@ -86,6 +88,8 @@ struct Machine {
 pub(in crate::cluster::swarm) struct FaultRecord {
     periods: BTreeMap<Fault, Vec<Period>>,
     machines: BTreeMap<NodeId, Machine>,
+    /// By node, the least and the most by which its wall clock has been ahead of the simulator's time.
+    leads_ms: BTreeMap<NodeId, [u64; 2]>,
     pub(super) placement: Placement,
 }
 
@@ -114,6 +118,19 @@ impl FaultRecord {
         let machine = self.machines.entry(node).or_default();
         machine.is_down = true;
         machine.awaited.clear();
+    }
+
+    pub(super) fn read_clock(&mut self, node: NodeId, lead_ms: u64) {
+        let [least_ms, most_ms] = self.leads_ms.entry(node).or_insert([lead_ms; 2]);
+        *least_ms = lead_ms.min(*least_ms);
+        *most_ms = lead_ms.max(*most_ms);
+    }
+
+    /// The greatest difference between the errors that wall clocks have had so far, apart from the clock of `outvoted`.
+    pub(in crate::cluster::swarm) fn clock_spread_ms(&self, outvoted: Option<NodeId>) -> u64 {
+        let counted = self.leads_ms.iter().filter(|(node, _)| Some(**node) != outvoted);
+        let leads_ms = counted.flat_map(|(_, leads_ms)| *leads_ms);
+        leads_ms.clone().max().unwrap_or(0) - leads_ms.min().unwrap_or(0)
     }
 
     pub(super) fn sent(&mut self, from: NodeId, to: NodeId, fingerprint: u64, now_ns: u64) {
@@ -195,7 +212,9 @@ impl FaultRecord {
     /// All nodes and all keyspaces.
     pub(in crate::cluster::swarm) fn whole_cluster(&self) -> Scope {
         let named = self.periods.keys().filter_map(|fault| match fault {
-            Fault::Change(name) | Fault::FeedRestart(name) | Fault::Panic(name) => Some(name.clone()),
+            Fault::Change(name) | Fault::FeedRestart(name) | Fault::Panic(name) | Fault::Poison(name) => {
+                Some(name.clone())
+            }
             _ => None,
         });
         Scope { nodes: self.machines.keys().copied().collect(), keyspaces: named.collect() }

@@ -55,12 +55,16 @@ pub(super) fn note(command: &Command, record: &mut FaultRecord, now_ns: u64) {
     let name = command.spec().name;
     let panics_now = name.starts_with("panic.")
         || (name == "eval" && ["panic.", IN_EDIT, IN_UNDO].iter().any(|part| contains(command, part)));
+    let Some(key) = command.keys().next() else { return };
+    let prefix = || text(key.split(|byte| *byte == b':').next());
+    if panics_now {
+        record.add(Fault::Panic(prefix()), now_ns, now_ns);
+    }
     // Such a key or value stays, and panics whenever it expires or is indexed.
-    let panics_later = contains(command, IN_EXPIRY) || contains(command, WORD);
-    if (panics_now || panics_later)
-        && let Some(key) = command.keys().next()
-    {
-        let prefix = text(key.split(|byte| *byte == b':').next());
-        record.add(Fault::Panic(prefix), now_ns, if panics_later { u64::MAX } else { now_ns });
+    if contains(command, IN_EXPIRY) {
+        record.add(Fault::Panic(prefix()), now_ns, u64::MAX);
+    }
+    if contains(command, WORD) {
+        record.add(Fault::Poison(prefix()), now_ns, u64::MAX);
     }
 }

@@ -1,3 +1,4 @@
+use keypact_data::containment::injected::WORD;
 use keypact_protocol::NodeId;
 use keypact_simulator::MILLISECOND_NS as MS;
 
@@ -98,4 +99,50 @@ fn a_request_restarts_only_its_own_feeds_and_only_for_earlier_readers() {
     };
     let readers = [("s1", 9_000), ("default", 9_000), ("s2", 9_000), ("s1", 20_000)];
     assert_eq!(readers.map(is_excused), [true, true, false, false]);
+}
+
+#[test]
+fn a_panic_stops_only_its_keyspace_and_only_until_the_cluster_has_settled() {
+    let mut record = record((0, 0));
+    let is_excused = |record: &FaultRecord, keyspace, at_ms| {
+        record.may_have_stopped(&scope(record, keyspace), call(at_ms))
+    };
+    assert!(!is_excused(&record, "s1", 9_000));
+    requests::note(&parse_command("PANIC.WRITE s1:k failed"), &mut record, 10_000 * MS);
+    assert!(is_excused(&record, "s1", 11_000));
+    assert!(!is_excused(&record, "s2", 11_000));
+    assert!(!is_excused(&record, "s1", 18_000));
+    // The operator is still asking for a refusal.
+    record.add(Fault::Operation, 15_000 * MS, 15_000 * MS);
+    assert!(is_excused(&record, "s1", 18_000));
+    assert!(!is_excused(&record, "s1", 23_000));
+}
+
+#[test]
+fn a_value_that_panics_in_an_index_stops_no_partition() {
+    let mut record = record((0, 0));
+    requests::note(&parse_command(&format!("HSET s1:k field {WORD}")), &mut record, 10_000 * MS);
+    assert!(record.has_disturbed(&scope(&record, "s1"), call(20_000)));
+    assert!(!record.may_have_stopped(&scope(&record, "s1"), call(20_000)));
+}
+
+#[test]
+fn a_rebase_needs_clocks_that_differ_or_jump() {
+    const RIGHT_MS: u64 = 10_000_000;
+    // Each case has one more reading of the victim's clock, after all clocks were right.
+    for (lead_ms, outvoted, expected) in [
+        (RIGHT_MS, None, false),
+        (RIGHT_MS + 300, None, false),
+        (RIGHT_MS - 800, None, true),
+        (RIGHT_MS + 7_200_000, None, true),
+        (RIGHT_MS + 7_200_000, Some(VICTIM), false),
+        (RIGHT_MS - 800, Some(NODES[1]), true),
+    ] {
+        let mut record = FaultRecord::default();
+        for node in NODES {
+            record.read_clock(node, RIGHT_MS);
+        }
+        record.read_clock(VICTIM, lead_ms);
+        assert_eq!(record.may_have_rebased(outvoted), expected, "{lead_ms} without {outvoted:?}");
+    }
 }

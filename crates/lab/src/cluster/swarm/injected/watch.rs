@@ -28,15 +28,22 @@ impl FaultWatch {
     }
 }
 
+/// How far the process's wall clock is ahead of the simulator's time.
+fn clock_lead_ms(process: &ClusterProcess, now_ns: u64) -> u64 {
+    process.context.wall_ms - now_ns / MILLISECOND_NS
+}
+
 impl Observer<ClusterProcess> for FaultWatch {
     fn started(
         &mut self,
         now_ns: u64,
         node: NodeId,
-        _: &ClusterProcess,
+        process: &ClusterProcess,
         _: &NodeDisk,
     ) -> Result<(), Violation> {
-        self.stage.borrow_mut().faults.started(node, now_ns);
+        let record = &mut self.stage.borrow_mut().faults;
+        record.started(node, now_ns);
+        record.read_clock(node, clock_lead_ms(process, now_ns));
         Ok(())
     }
 
@@ -56,7 +63,8 @@ impl Observer<ClusterProcess> for FaultWatch {
         for command in &deliveries.commands {
             requests::note(command, record, now_ns);
         }
-        let lead_ms = process.context.wall_ms - now_ns / MILLISECOND_NS;
+        let lead_ms = clock_lead_ms(process, now_ns);
+        record.read_clock(node, lead_ms);
         let has_jumped = self.leads_ms.insert(node, lead_ms).is_some_and(|before_ms| before_ms != lead_ms);
         if record.placement.excludes(process.node()) {
             record.add(Fault::Excluded(node), now_ns, now_ns);

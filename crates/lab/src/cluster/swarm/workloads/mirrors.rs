@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
 //! | `gap-has-cause` | `FEEDLOST` needs a fault of the cache since the reader began; `FEEDGAP` needs that, small feeds, a fault of a scanned replica, or a request that has since started one of its feeds again |
-//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless a clock was rebased before the upgrade |
+//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless the clocks allowed for a rebase before the upgrade |
 
 use keypact_checker::internal::Mirror;
 use keypact_protocol::NodeId;
@@ -245,14 +245,16 @@ impl Reader {
             let since_ns = *self.differs_since_ns.get_or_insert(client.now_ns);
             let is_early = client.now_ns < since_ns + SETTLE_NS;
             let mut difference = mirror.difference(&audit);
-            if Exemption::OldFeedTimes.applies(difference.is_some() && stage.has_unrecorded_rebase) {
+            if Exemption::OldFeedTimes.applies(difference.is_some() && stage.may_have_unrecorded_rebase) {
                 difference = mirror.without_times().difference(&audit.without_times());
             }
             self.is_finished = difference.is_none();
             stage.counters.add(clients::HISTORY_CHECKED, self.is_finished.into());
             stage.counters.add("mirror-compared", self.is_finished.into());
             let is_allowed = self.is_finished || Exemption::ExpiryNotInFeed.applies(is_early);
-            require(is_allowed, "mirror-equals-store", || difference.unwrap_or_default())?;
+            require(is_allowed, "mirror-equals-store", || {
+                stage.with_clocks(&difference.unwrap_or_default())
+            })?;
         }
         self.begin_scan();
         Ok(())

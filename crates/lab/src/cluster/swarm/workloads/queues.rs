@@ -121,7 +121,7 @@ impl Queue {
             };
             let missed = self.timeouts_ns.iter().find(is_within);
             require(missed.is_none(), "waiter-is-served", || {
-                format!("job {job} was in {} during {missed:?}", self.key)
+                format!("job {job} was in {} during {missed:?}, which no injected panic explains", self.key)
             })?;
         }
         let acknowledged = self.pushed.iter().filter(|(_, at_ns)| at_ns.is_some()).map(|(job, _)| job);
@@ -276,8 +276,8 @@ impl Workload for Queues {
                 stage.counters.add(counter, jobs as u64);
                 let is_late = answer.now_ns >= answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
                 // A stopped partition refuses the last attempt at once, so that timeout is punctual.
-                let is_stopped = stage.was_stopped(site, answer.sent_ns + BLOCK_MS * MILLISECOND_NS);
-                if reply.is_null() && !Exemption::LateTimeout.applies(is_late || is_stopped) {
+                let may_have_stopped = || stage.may_have_stopped(site, answer.span());
+                if reply.is_null() && !Exemption::LateTimeout.applies(is_late || may_have_stopped()) {
                     queue.timeouts_ns.push(answer.sent_ns..answer.now_ns);
                 }
             }
