@@ -3,7 +3,10 @@
 use keypact_data::Command;
 use keypact_node::PeerFrame;
 use keypact_protocol::{NodeId, Wire};
-use keypact_simulator::TraceHash;
+use keypact_simulator::{ClientId, TraceHash};
+
+/// A client, and the number of one of its connections.
+pub(super) type ConnectionId = (ClientId, u64);
 
 #[derive(Default)]
 pub(super) struct Deliveries {
@@ -11,7 +14,7 @@ pub(super) struct Deliveries {
     pub(super) frames: Vec<(NodeId, u64)>,
     /// The peers whose connections were reset.
     pub(super) resets: Vec<NodeId>,
-    pub(super) commands: Vec<Command>,
+    pub(super) commands: Vec<(ConnectionId, Command)>,
     /// Whether the disk was full, or the disk or a worker was holding up a job.
     pub(super) is_hindered: bool,
     buffer: Vec<u8>,

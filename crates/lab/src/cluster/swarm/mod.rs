@@ -496,6 +496,16 @@ fn settings_of(stage: &Stage) -> Vec<Setting> {
     settings
 }
 
+/// Records the settings under which a fault of one keyspace may fail the commands of any other.
+fn couple_by_settings(stage: &mut Stage, setup: &SwarmSetup) {
+    // One partition's log or copy can fill a small budget, and all writes then wait.
+    let has_small_budget = setup.configs.iter().any(|(options, _)| options.memory_budget_bytes.is_some());
+    // Old releases do not resend every write, so they have errors without a fault. Those need not stay within a changed keyspace.
+    if has_small_budget || stage.has(Feature::Upgrade) {
+        stage.faults.couplings.couple_all();
+    }
+}
+
 /// Gives the nodes of a further cluster the same kind of limits as the seed's own.
 fn draw_settings<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
     settings::apply(&SMALL_LIMITS, setup, random);
@@ -525,7 +535,7 @@ impl Scenario for SwarmScenario {
         let resets = ResetWatch::new(Shared::clone(&stage));
         let cues = CueWatch::new(Shared::clone(&stage));
         let health = HealthWatch::new(Shared::clone(&stage));
-        let stops = StopWatch(stage);
+        let stops = StopWatch(Shared::clone(&stage));
         let mut setup =
             add_observer(setup, ((faults, clocks), ((conditions, resets), (stops, (cues, health)))));
         if let Some(theme) = theme {
@@ -533,6 +543,7 @@ impl Scenario for SwarmScenario {
         } else if variations.has_probes() {
             StandingFault::configure(&mut setup);
         }
+        couple_by_settings(&mut stage.borrow_mut(), &setup);
         setup
     }
 

@@ -28,7 +28,7 @@ use super::injected::{FaultRecord, Scope};
 use super::operations::Backup;
 use super::themes::Cue;
 use super::variations::Variations;
-use crate::clients::{Answer, Client, NO_CONNECTION, NO_REPLY, Span, parse_command, unexpected};
+use crate::clients::{Answer, Client, NO_CONNECTION, NO_REPLY, Span, parse_command};
 use crate::cluster::feeds::change::received;
 use crate::cluster::keyspace::Replication;
 use crate::cluster::regions::geography::Geography;
@@ -299,6 +299,26 @@ impl Stage {
         if sites.is_empty() {
             return self.faults.whole_cluster();
         }
+        self.faults.scope(self.names(sites), node)
+    }
+
+    /// The scope whose faults may cause this error for a command that was sent to these sites.
+    fn scope_of_error(&self, error: &ErrorReply, sites: &[Site], node: Option<NodeId>) -> Scope {
+        if !matches!(&*error.code, "TRYAGAIN" | "UNCERTAIN") {
+            return self.scope(sites, node);
+        }
+        // All keyspaces of a node share its limits on commands in flight.
+        if sites.is_empty() || error.message.starts_with("OVERLOADED") {
+            return self.faults.whole_cluster();
+        }
+        // Commands without keys may use `default`, so it always counts. So do the coordinators, which the stage does not list.
+        let separate = self.keyspaces.iter().filter(|keyspace| !keyspace.may_be_in_default());
+        let names: BTreeSet<String> = separate.map(|keyspace| keyspace.prefix.clone()).collect();
+        self.faults.coupled_scope(&names - &self.names(sites))
+    }
+
+    /// The names of the keyspaces that may hold the keys of these sites.
+    fn names(&self, sites: &[Site]) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for keyspace in sites.iter().map(|site| self.keyspace(*site)) {
             names.insert(keyspace.prefix.clone());
@@ -309,7 +329,7 @@ impl Stage {
                 names.extend(self.keyspaces.iter().filter(|it| it.is_swapped()).map(|it| it.prefix.clone()));
             }
         }
-        self.faults.scope(names, node)
+        names
     }
 
     /// The beginning of keys that stay in one partition. `position` is 0 to 3, and decides their side of a split.
@@ -372,16 +392,16 @@ impl Stage {
     /// Whether faults or other features explain this error, for a command that was sent to these sites in that call.
     pub(super) fn explains(&self, error: &ErrorReply, sites: &[Site], call: Span) -> bool {
         let mut keyspaces = sites.iter().map(|site| self.keyspace(*site));
-        let is_disturbed =
-            |sites| self.has_damaged_values || self.faults.has_disturbed(&self.scope(sites, call.node), call);
+        let is_disturbed = || {
+            self.has_damaged_values
+                || self.faults.has_disturbed(&self.scope_of_error(error, sites, call.node), call)
+        };
         match &*error.code {
             // The driver has made these up. A client's timeout is no promise of the manual, and its connection may predate a crash.
             "UNCERTAIN" if error.message == NO_REPLY => Exemption::Uncertain.applies(true),
             "CLUSTERDOWN" if error.message == NO_CONNECTION => Exemption::Refused.applies(true),
-            "CLUSTERDOWN" => Exemption::Refused.applies(is_disturbed(sites)),
-            // A transaction keeps its locks while it waits for another keyspace, or for the node that drives it.
-            "TRYAGAIN" => Exemption::Refused.applies(is_disturbed(&[])),
-            "UNCERTAIN" => Exemption::Uncertain.applies(is_disturbed(&[])),
+            "CLUSTERDOWN" | "TRYAGAIN" => Exemption::Refused.applies(is_disturbed()),
+            "UNCERTAIN" => Exemption::Uncertain.applies(is_disturbed()),
             "DAMAGED" => Exemption::Refused.applies(self.has_damaged_values),
             "LOADING" => Exemption::Restoring.applies(
                 self.conditions.restoring_ns >= Some(call.sent_ns)
@@ -391,6 +411,16 @@ impl Stage {
                 .applies(self.has(Feature::Eviction) && keyspaces.any(|each| each.class == Class::Cache)),
             _ => false,
         }
+    }
+
+    /// The violation for an error that [`Stage::explains`] has rejected.
+    pub(super) fn unexplained(&self, error: &ErrorReply, sites: &[Site], call: Span) -> Violation {
+        let faults = self.faults.describe(&self.scope_of_error(error, sites, call.node));
+        let names = self.names(sites);
+        Violation::new(
+            "expected-reply",
+            format!("unexpected reply {error:?} for {names:?} in {call:?}; {faults}"),
+        )
     }
 
     /// Prepares an answer for the checks of these sites. Refusals that other features explain become `TRYAGAIN`, and results become
@@ -415,7 +445,7 @@ impl Stage {
                 && !is_result(error)
             {
                 if !self.explains(error, sites, call) {
-                    return Err(unexpected(reply));
+                    return Err(self.unexplained(error, sites, call));
                 }
                 if matches!(&*error.code, "LOADING" | "OOM" | "DAMAGED") {
                     error.code = "TRYAGAIN".into();

@@ -1,9 +1,11 @@
 //! The record of what a seed has done to its cluster, from which the checks take their excuses.
 //!
 //! A node with a bug may also be wrong about its own condition, so nothing here comes from a node's opinion. The [`watch`] measures at the
-//! boundary of each process what the simulator and the lab have done to it, and recognizes the [`requests`] of the test itself. Only the
-//! [`placement`] of partitions is read from the committed catalog. The checks ask the questions in [`excuses`].
+//! boundary of each process what the simulator and the lab have done to it, and recognizes the [`requests`] of the test itself, with the
+//! [`couplings`] that they make between keyspaces. Only the [`placement`] of partitions is read from the committed catalog. The checks
+//! ask the questions in [`excuses`].
 
+mod couplings;
 mod excuses;
 mod placement;
 mod record;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS};
 
+use super::couplings::Couplings;
 use super::placement::Placement;
 
 /// A frame that takes longer counts as delayed. Two such trips stay below `slow_node_ms`, the shortest time to which nodes react.
@@ -91,6 +92,7 @@ pub(in crate::cluster::swarm) struct FaultRecord {
     /// By node, the least and the most by which its wall clock has been ahead of the simulator's time.
     leads_ms: BTreeMap<NodeId, [u64; 2]>,
     pub(super) placement: Placement,
+    pub(in crate::cluster::swarm) couplings: Couplings,
 }
 
 impl FaultRecord {
@@ -218,6 +220,24 @@ impl FaultRecord {
             _ => None,
         });
         Scope { nodes: self.machines.keys().copied().collect(), keyspaces: named.collect() }
+    }
+
+    /// The whole cluster, except for those of the `unrelated` keyspaces that the test has not coupled with the rest of it.
+    /// All nodes remain, because any of them may drive a transaction, and a change of the catalog waits for each.
+    pub(in crate::cluster::swarm) fn coupled_scope(&self, unrelated: BTreeSet<String>) -> Scope {
+        let Scope { nodes, keyspaces } = self.whole_cluster();
+        Scope { nodes, keyspaces: &keyspaces - &self.couplings.uncoupled(unrelated) }
+    }
+
+    /// Names the scope with the catalog's voters, and the latest fault that has been recorded inside and outside it.
+    pub(in crate::cluster::swarm) fn describe(&self, scope: &Scope) -> String {
+        let scope = self.with_catalog(scope);
+        let latest = |is_inside: bool| {
+            let faults = self.periods.iter().filter(|(fault, _)| scope.is_touched_by(fault) == is_inside);
+            let last_periods = faults.filter_map(|(fault, periods)| Some((fault, periods.last()?)));
+            last_periods.max_by_key(|(_, period)| period.until_ns)
+        };
+        format!("the latest fault in {scope:?} is {:?}, and outside it {:?}", latest(true), latest(false))
     }
 
     /// These keyspaces, the nodes that have held their replicas, and a client's node.

@@ -11,6 +11,10 @@ fn text(bytes: Option<&[u8]>) -> String {
     String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned()
 }
 
+pub(super) fn prefix_of(key: &[u8]) -> String {
+    text(key.split(|byte| *byte == b':').next())
+}
+
 fn has_word(command: &Command, word: &str) -> bool {
     command.arguments().iter().any(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))
 }
@@ -56,15 +60,14 @@ pub(super) fn note(command: &Command, record: &mut FaultRecord, now_ns: u64) {
     let panics_now = name.starts_with("panic.")
         || (name == "eval" && ["panic.", IN_EDIT, IN_UNDO].iter().any(|part| contains(command, part)));
     let Some(key) = command.keys().next() else { return };
-    let prefix = || text(key.split(|byte| *byte == b':').next());
     if panics_now {
-        record.add(Fault::Panic(prefix()), now_ns, now_ns);
+        record.add(Fault::Panic(prefix_of(key)), now_ns, now_ns);
     }
     // Such a key or value stays, and panics whenever it expires or is indexed.
     if contains(command, IN_EXPIRY) {
-        record.add(Fault::Panic(prefix()), now_ns, u64::MAX);
+        record.add(Fault::Panic(prefix_of(key)), now_ns, u64::MAX);
     }
     if contains(command, WORD) {
-        record.add(Fault::Poison(prefix()), now_ns, u64::MAX);
+        record.add(Fault::Poison(prefix_of(key)), now_ns, u64::MAX);
     }
 }

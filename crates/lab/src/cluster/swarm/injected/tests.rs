@@ -1,6 +1,6 @@
 use keypact_data::containment::injected::WORD;
 use keypact_protocol::NodeId;
-use keypact_simulator::MILLISECOND_NS as MS;
+use keypact_simulator::{ClientId, MILLISECOND_NS as MS};
 
 use super::record::{Fault, FaultRecord, Scope};
 use super::requests;
@@ -145,4 +145,56 @@ fn a_rebase_needs_clocks_that_differ_or_jump() {
         record.read_clock(VICTIM, lead_ms);
         assert_eq!(record.may_have_rebased(outvoted), expected, "{lead_ms} without {outvoted:?}");
     }
+}
+
+/// Whether a change of the keyspace excuses an error in `s1`, after each connection has sent its commands.
+fn is_coupled(keyspace: &str, connections: &[&str]) -> bool {
+    let mut record = record((0, 0));
+    for (number, commands) in (0..).zip(connections) {
+        for command in commands.split(';') {
+            record.couplings.note((ClientId(0), number), &parse_command(command));
+        }
+    }
+    record.add(Fault::Change(keyspace.to_owned()), 20_000 * MS, 20_000 * MS);
+    record.has_disturbed(&record.coupled_scope(["s2", "s3"].map(str::to_owned).into()), call(21_000))
+}
+
+#[test]
+fn another_keyspace_excuses_an_error_only_if_a_request_has_coupled_it() {
+    let cases: [(&[&str], bool); 15] = [
+        (&["SET s1:a 1; SET s2:a 1"], false),
+        (&["MSET s1:a 1 s1:b 1", "MSET s2:a 1 s3:a 1"], false),
+        (&["ONCE token INCR s2:a; EVAL return(1) 1 s1:a"], false),
+        (&["SELECT 1; GET s2:a"], false),
+        (&["MSET s1:a 1 s2:a 1"], true),
+        (&["MULTI; SET s1:a 1; SET s2:a 1; EXEC"], true),
+        (&["SET s2:a 1; RENAME s1:a s1:b"], true),
+        (&["ONCE token RENAME s1:a s2:a"], true),
+        (&["MSET s2:a 1 s3:a 1", "MSET s3:a 1 s1:a 1"], true),
+        (&["MSET s2:a 1 other:a 1"], true),
+        (&["SELECT 1; MULTI"], true),
+        (&["EVAL redis.call('Select',1) 1 s1:a"], true),
+        (&["MOVE s1:a 1"], true),
+        (&["DBSIZE"], true),
+        (&["FEED READ s1 $"], true),
+    ];
+    for (connections, expected) in cases {
+        assert_eq!(is_coupled("s2", connections), expected, "{connections:?}");
+    }
+}
+
+#[test]
+fn its_own_keyspace_and_the_coordinators_always_excuse_an_error() {
+    assert_eq!(["s1", "$transactions", "s2"].map(|name| is_coupled(name, &[])), [true, true, false]);
+}
+
+#[test]
+fn a_description_has_the_latest_fault_on_each_side_of_the_scope() {
+    let mut record = record((0, 0));
+    record.add(Fault::Change("s1".to_owned()), 5, 6);
+    record.add(Fault::Change("s2".to_owned()), 7, 8);
+    let text = record.describe(&scope(&record, "s1"));
+    let (inside, outside) = text.split_once("outside").unwrap();
+    assert!(inside.contains(r#"Change("s1"), Period { from_ns: 5, until_ns: 6 }"#), "{text}");
+    assert!(outside.contains(r#"Change("s2"), Period { from_ns: 7, until_ns: 8 }"#), "{text}");
 }

@@ -60,7 +60,8 @@ impl Observer<ClusterProcess> for FaultWatch {
         for peer in &deliveries.resets {
             record.add(Fault::Link(*peer, node), now_ns, now_ns);
         }
-        for command in &deliveries.commands {
+        for (connection, command) in &deliveries.commands {
+            record.couplings.note(*connection, command);
             requests::note(command, record, now_ns);
         }
         let lead_ms = clock_lead_ms(process, now_ns);

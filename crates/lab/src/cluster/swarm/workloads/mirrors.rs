@@ -201,7 +201,7 @@ impl Reader {
                     || is_asynchronous()
             }
             "FEEDLOST" => is_asynchronous(),
-            _ => return Err(unexpected(&Value::Error(error.clone()))),
+            _ => return Err(stage.unexplained(error, &sites, call)),
         };
         require(has_cause, "gap-has-cause", || format!("{error:?} for {}", self.keyspaces))?;
         *self = Reader::default();
