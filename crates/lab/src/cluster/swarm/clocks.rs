@@ -10,6 +10,7 @@ use super::stage::{Shared, Stage};
 use crate::clients::WholeNode;
 use crate::cluster::ClusterProcess;
 use crate::node::disk::{NodeDisk, WALL_START_MS};
+use crate::node::driver::CLOCK_REBASED;
 
 /// The cluster version from which a feed repeats its times after a rebase.
 const RECORDED_REBASES_VERSION: u32 = 4;
@@ -56,8 +57,9 @@ impl Observer<ClusterProcess> for ClockWatch {
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let node = process.node();
-        if stage.began_below(RECORDED_REBASES_VERSION) && node.cluster_version() < RECORDED_REBASES_VERSION {
-            stage.may_have_unrecorded_rebase = stage.may_have_rebased();
+        if process.logged(CLOCK_REBASED) > 0 && stage.may_have_rebased() {
+            stage.has_rebased = true;
+            stage.has_unrecorded_rebase |= node.cluster_version() < RECORDED_REBASES_VERSION;
         }
         let error_ms = process.context.wall_ms.abs_diff(WALL_START_MS + now_ns / MILLISECOND_NS);
         if stage.clocks_jump && error_ms > RIGHT_WITHIN_MS {

@@ -198,12 +198,16 @@ pub(super) struct Stage {
     pub(super) fills_disks: bool,
     /// Whether the feeds hold only a few changes in memory.
     pub(super) has_small_feeds: bool,
-    /// Whether the clocks allowed for a rebase before the upgrade, after which a feed does not repeat its times.
-    pub(super) may_have_unrecorded_rebase: bool,
+    /// Whether a node has logged a rebase for which the injected faults of the clocks allow.
+    pub(super) has_rebased: bool,
+    /// Whether that was before the upgrade, so that the partition's feed has not repeated its times.
+    pub(super) has_unrecorded_rebase: bool,
     /// When a node last said that it did not know the cluster's time. Clients may wait for that to end, but it excuses nothing.
     pub(super) last_unconfirmed_ns: Option<u64>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
     pub(super) stops: BTreeMap<NodeId, Vec<String>>,
+    /// By keyspace name, when a node last ran with such a replica.
+    pub(super) last_stop_ns: BTreeMap<String, u64>,
     /// The node that has such a replica and a damaged disk, from which it may be unable to reload.
     pub(super) stopped_on_damaged_disk: Option<NodeId>,
     pub(super) backups: Vec<Backup>,
@@ -262,8 +266,16 @@ impl Stage {
         self.site(site.at) == site && !self.keyspace(site).is_being_reset()
     }
 
+    /// Whether a replica with the site's keys was stopped at or after that time, and an injected panic explains that for this call.
+    pub(super) fn was_stopped(&self, site: Site, since_ns: u64, call: Span) -> bool {
+        let keyspace = self.keyspace(site);
+        let was_stopped = |name: &str| self.last_stop_ns.get(name) >= Some(&since_ns);
+        (was_stopped(&keyspace.name) || (keyspace.may_have_left && was_stopped("default")))
+            && self.may_have_stopped(site, call)
+    }
+
     /// Whether an injected panic may have kept a partition with the site's keys stopped during the call.
-    pub(super) fn may_have_stopped(&self, site: Site, call: Span) -> bool {
+    fn may_have_stopped(&self, site: Site, call: Span) -> bool {
         let mut sites = vec![site];
         if self.keyspace(site).may_be_in_default() {
             let sharing = (0..self.keyspaces.len()).filter(|at| self.keyspaces[*at].may_be_in_default());
@@ -286,11 +298,11 @@ impl Stage {
     /// Adds what decides on the excuses for a rebase to the description of a copy's difference.
     pub(super) fn with_clocks(&self, difference: &str) -> String {
         format!(
-            "{difference}; the clocks' errors spread over {} ms without {:?}; a rebase is possible: {}, before the upgrade: {}",
+            "{difference}; the clocks' errors spread over {} ms without {:?}; an excused rebase: {}, before the upgrade: {}",
             self.faults.clock_spread_ms(self.outvoted_clock()),
             self.outvoted_clock(),
-            self.may_have_rebased(),
-            self.may_have_unrecorded_rebase
+            self.has_rebased,
+            self.has_unrecorded_rebase
         )
     }
 

@@ -122,7 +122,7 @@ impl Follower for Import {
             Exemption::ExpiredAfterImport
                 .applies(entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms < horizon_ms))
         };
-        let may_shift = || Exemption::ClocksSetBack.applies(stage.may_have_rebased());
+        let may_shift = || Exemption::ClocksSetBack.applies(stage.has_rebased);
         let difference =
             copy.difference(&source, may_shift, expires_soon).map(|text| stage.with_clocks(&text));
         stage.counters.add("import-compared", 1);

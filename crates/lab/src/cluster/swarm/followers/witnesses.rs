@@ -255,7 +255,7 @@ impl Witnesses {
         };
         let cluster =
             Contents::of(cluster.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));
-        let may_shift = || Exemption::OldFeedTimes.applies(stage.may_have_unrecorded_rebase);
+        let may_shift = || Exemption::OldFeedTimes.applies(stage.has_unrecorded_rebase);
         let Some(difference) = copy.difference(&cluster, may_shift, is_exempt) else {
             stage.counters.add("copy-compared", 1);
             return Ok(true);

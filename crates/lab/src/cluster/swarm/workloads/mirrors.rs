@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `mirror-accepts` | Redis would accept each change |
 //! | `gap-has-cause` | `FEEDLOST` needs a fault of the cache since the reader began; `FEEDGAP` needs that, small feeds, a fault of a scanned replica, or a request that has since started one of its feeds again |
-//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless the clocks allowed for a rebase before the upgrade |
+//! | `mirror-equals-store` | finally the mirror equals a fresh scan; so do its times, unless wrong clocks caused a rebase before the upgrade |
 
 use keypact_checker::internal::Mirror;
 use keypact_protocol::NodeId;
@@ -245,7 +245,7 @@ impl Reader {
             let since_ns = *self.differs_since_ns.get_or_insert(client.now_ns);
             let is_early = client.now_ns < since_ns + SETTLE_NS;
             let mut difference = mirror.difference(&audit);
-            if Exemption::OldFeedTimes.applies(difference.is_some() && stage.may_have_unrecorded_rebase) {
+            if Exemption::OldFeedTimes.applies(difference.is_some() && stage.has_unrecorded_rebase) {
                 difference = mirror.without_times().difference(&audit.without_times());
             }
             self.is_finished = difference.is_none();

@@ -248,7 +248,7 @@ pub(crate) struct StopWatch(pub(in crate::cluster::swarm) Shared);
 impl Observer<ClusterProcess> for StopWatch {
     fn stepped(
         &mut self,
-        _: u64,
+        now_ns: u64,
         id: NodeId,
         process: &ClusterProcess,
         disk: &NodeDisk,
@@ -257,6 +257,7 @@ impl Observer<ClusterProcess> for StopWatch {
         let mut names = Vec::new();
         for entry in stopped_entries(process.node()) {
             if let Some(replica) = process.data_replicas().find(|replica| replica.group == entry.group) {
+                stage.last_stop_ns.insert(replica.keyspace.clone(), now_ns);
                 names.push(format!("{} {}", replica.keyspace, entry.name()));
             }
         }

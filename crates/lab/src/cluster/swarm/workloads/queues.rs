@@ -276,8 +276,9 @@ impl Workload for Queues {
                 stage.counters.add(counter, jobs as u64);
                 let is_late = answer.now_ns >= answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
                 // A stopped partition refuses the last attempt at once, so that timeout is punctual.
-                let may_have_stopped = || stage.may_have_stopped(site, answer.span());
-                if reply.is_null() && !Exemption::LateTimeout.applies(is_late || may_have_stopped()) {
+                let timeout_ns = answer.sent_ns + BLOCK_MS * MILLISECOND_NS;
+                let is_stopped = stage.was_stopped(site, timeout_ns, answer.span());
+                if reply.is_null() && !Exemption::LateTimeout.applies(is_late || is_stopped) {
                     queue.timeouts_ns.push(answer.sent_ns..answer.now_ns);
                 }
             }
