@@ -113,7 +113,7 @@ impl DataPlane {
         }
         for (peer, change) in env.shared.peers.update_routes(env.context.now_ns, timeout_ns) {
             log_change(peer, &change, env);
-            if change != (Change::Direct { relay_failed: false }) {
+            if change != Change::Direct {
                 env.send(peer, Traffic::Bulk, Frame::Overlay(OverlayFrame::PathChanged));
                 env.shared.peers.ping(peer, env.context.wall_ms, env.io);
                 self.on_frames_lost(peer, env);
@@ -142,8 +142,8 @@ fn log_change(peer: NodeId, change: &Change, env: &mut Env<'_>) {
             let relays: Vec<String> = relays.iter().map(u64::to_string).collect();
             (LogLevel::Warn, format!("has failed; relaying through node {}", relays.join(", ")))
         }
-        Change::Direct { .. } => (LogLevel::Info, String::from("works again")),
-        Change::FormerPathFailed => return,
+        Change::Direct => (LogLevel::Info, String::from("works again")),
+        Change::FormerPathFailed(_) => return,
     };
     env.log(level, "peer", None, format!("the link to node {} {message}", peer.0));
 }

@@ -36,10 +36,10 @@ const BULK_GRACE_NS: u64 = 750 * MS;
 pub enum Change {
     /// Traffic now takes these relays. What was in flight is lost.
     Relayed(Vec<u64>),
-    /// Traffic has returned to the direct link, because that has recovered or because the relay failed.
-    Direct { relay_failed: bool },
-    /// The path that traffic has recently left has failed. Its last frames may have been lost.
-    FormerPathFailed,
+    /// Traffic has returned to the direct link, which by itself loses nothing.
+    Direct,
+    /// The path through these relays, which traffic left in this round or recently, has failed. Its last frames may have been lost.
+    FormerPathFailed(Vec<u64>),
 }
 
 #[derive(Debug)]
@@ -55,6 +55,8 @@ struct Path {
 struct FormerPath {
     relays: Vec<u64>,
     left_ns: u64,
+    /// Whether traffic left before the link had fully recovered, because the first relay no longer offered this path.
+    was_withdrawn: bool,
 }
 
 /// The direct link to one peer.
@@ -264,8 +266,8 @@ impl Overlay {
             if let Some(change) = self.update_path(peer, now_ns) {
                 changes.push((peer, change));
             }
-            if self.has_former_path_failed(peer, peers, now_ns) {
-                changes.push((peer, Change::FormerPathFailed));
+            if let Some(relays) = self.take_failed_former_path(peer, peers, now_ns) {
+                changes.push((peer, Change::FormerPathFailed(relays)));
             }
             self.update_ignored(peer);
             if let Some(link) = self.links[&peer].state {
@@ -327,35 +329,40 @@ impl Overlay {
         link.path = best.map(|relays| Path { relays, rounds: 0, is_answered: false });
         // A new path is probed before it carries traffic. If the old one carried none, nothing has changed for the caller.
         let relays = self.relayed.remove(&peer)?;
-        match link.state {
-            None => {
-                link.former_path = Some(FormerPath { relays, left_ns: now_ns });
-                Some(Change::Direct { relay_failed: false })
-            }
-            Some(LinkState::Recovering) => {
-                link.state = None;
-                link.path = None;
-                Some(Change::Direct { relay_failed: true })
-            }
-            Some(_) => None,
-        }
+        let was_withdrawn = match link.state {
+            None => false,
+            Some(LinkState::Recovering) => true,
+            Some(LinkState::Silent | LinkState::OneWay) => return None,
+        };
+        link.state = None;
+        link.path = None;
+        link.former_path = Some(FormerPath { relays, left_ns: now_ns, was_withdrawn });
+        Some(Change::Direct)
     }
 
-    /// Reports the failure once, and forgets the path when an earlier failure would have been noticed.
-    fn has_former_path_failed(&mut self, peer: NodeId, limits: &SortedMap<NodeId, u64>, now_ns: u64) -> bool {
-        let Some(FormerPath { relays, left_ns }) = &self.links[&peer].former_path else { return false };
+    /// Returns the relays of the former path once if it has failed, and forgets it when an earlier failure would have been noticed.
+    fn take_failed_former_path(
+        &mut self,
+        peer: NodeId,
+        limits: &SortedMap<NodeId, u64>,
+        now_ns: u64,
+    ) -> Option<Vec<u64>> {
+        let FormerPath { relays, left_ns, was_withdrawn } = self.links[&peer].former_path.as_ref()?;
         let is_reached = |relay: &u64| {
             let relay = NodeId(*relay);
             self.relayed.contains_key(&relay)
                 || self.links.get(&relay).is_some_and(|link| link.state.is_none())
         };
-        let has_failed = self.path_via(NodeId(relays[0]), peer).is_none() || !relays.iter().all(is_reached);
+        let has_failed = *was_withdrawn
+            || self.path_via(NodeId(relays[0]), peer).is_none()
+            || !relays.iter().all(is_reached);
         // A relay notices the failure of its own link within such a limit, and then needs a round to report it.
         let limit_ns = limits.values().copied().max().unwrap_or_default();
-        if has_failed || now_ns.saturating_sub(*left_ns) > 2 * limit_ns {
-            self.links.get_mut(&peer).expect("every member's link was judged").former_path = None;
+        if !has_failed && now_ns.saturating_sub(*left_ns) <= 2 * limit_ns {
+            return None;
         }
-        has_failed
+        let path = self.links.get_mut(&peer).expect("every member's link was judged").former_path.take()?;
+        has_failed.then_some(path.relays)
     }
 
     /// The current path while it lasts, and otherwise a shortest one. Both ends prefer the lowest id, so they usually agree.
