@@ -200,7 +200,7 @@ impl DataPlane {
             Frame::Reply { group, token, reply } => {
                 self.router.on_reply((from, group), token, reply, &mut self.groups, env)
             }
-            Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
+            Frame::Overlay(OverlayFrame::PathChanged) => self.on_path_changed(from, env),
             Frame::Driver(_) | Frame::Overlay(_) | Frame::Timed(..) => {}
             Frame::Capacity(message) => receive_capacity(from, message, &mut self.groups, env),
             Frame::Accesses(message) => self.receive_accesses(from, message, env),

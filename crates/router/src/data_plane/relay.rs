@@ -12,6 +12,8 @@ use keypact_shared::wire::{Frame, PeerFrame, Signal};
 
 use super::DataPlane;
 
+const CONSEQUENCE_OF_LOSS: &str = "commands in flight are resent or answered with UNCERTAIN";
+
 impl DataPlane {
     /// Takes a frame that has arrived on the direct link to `from`.
     #[inline]
@@ -129,6 +131,14 @@ impl DataPlane {
         }
     }
 
+    /// The peer reports a loss, of which this node may have seen no sign.
+    pub(super) fn on_path_changed(&mut self, peer: NodeId, env: &mut Env<'_>) {
+        let message =
+            format!("node {} reports that messages may have been lost; {CONSEQUENCE_OF_LOSS}", peer.0);
+        env.log(LogLevel::Warn, "peer", None, message);
+        self.on_frames_lost(peer, env);
+    }
+
     /// Stops waiting for what was in flight to or from a peer, instead of letting it time out. The protocols resend by themselves.
     pub(super) fn on_frames_lost(&mut self, peer: NodeId, env: &mut Env<'_>) {
         self.router.on_peer_lost(peer, &mut self.groups, env);
@@ -137,13 +147,18 @@ impl DataPlane {
 }
 
 fn log_change(peer: NodeId, change: &Change, env: &mut Env<'_>) {
+    let peer = peer.0;
+    let list = |relays: &[u64]| relays.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let (level, message) = match change {
         Change::Relayed(relays) => {
-            let relays: Vec<String> = relays.iter().map(u64::to_string).collect();
-            (LogLevel::Warn, format!("has failed; relaying through node {}", relays.join(", ")))
+            let relays = list(relays);
+            (LogLevel::Warn, format!("the link to node {peer} has failed; relaying through node {relays}"))
         }
-        Change::Direct => (LogLevel::Info, String::from("works again")),
-        Change::FormerPathFailed(_) => return,
+        Change::Direct => (LogLevel::Info, format!("the link to node {peer} works again")),
+        Change::FormerPathFailed(relays) => {
+            let path = format!("the former path to node {peer} through node {}", list(relays));
+            (LogLevel::Warn, format!("{path} has failed or changed; {CONSEQUENCE_OF_LOSS}"))
+        }
     };
-    env.log(level, "peer", None, format!("the link to node {} {message}", peer.0));
+    env.log(level, "peer", None, message);
 }
