@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use keypact_catalog::CATALOG;
+use keypact_catalog::{CATALOG, DEFAULT};
 use keypact_protocol::{NodeId, Wire};
 use keypact_shared::peers::overlay::Overlay;
 use keypact_shared::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX};
@@ -137,6 +137,66 @@ fn a_write_that_was_lost_in_a_relay_is_resent_although_traffic_has_returned_to_t
         let asked = cluster.ask(follower, 1, "INCR n");
         cluster.advance(3_000);
         assert_eq!(cluster.told(asked), ":1", "{recovered_ms} ms");
+    }
+}
+
+fn cut_all(cluster: &mut Cluster, links: Vec<[u64; 2]>) {
+    capture(cluster, move |from, to, _| links.contains(&[from, to]) || links.contains(&[to, from]));
+}
+
+/// Connects four nodes in a line that ends at the leader, and then repairs the link between the ends. Returns them in that order.
+fn line_with_a_recovering_link() -> (Cluster, [u64; 4]) {
+    let mut cluster = Cluster::current(4, |_| ());
+    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(DEFAULT).is_some_and(|it| it.core.leads());
+    let leader = (1..=4).find(leads).expect("the cluster is ready");
+    let others: Vec<u64> = (1..=4).filter(|node| *node != leader).collect();
+    // The lowest id is the preferred relay, so the leader loses only one peer at each step, and keeps its majority.
+    let [second, first, origin] = others[..] else { panic!("{others:?}") };
+    cut_all(&mut cluster, vec![[origin, second], [first, leader]]);
+    cluster.until(|cluster| is_relayed(cluster, origin, second) && is_relayed(cluster, first, leader));
+    cut_all(&mut cluster, vec![[origin, second], [first, leader], [origin, leader]]);
+    cluster.until(|cluster| is_relayed(cluster, origin, leader) && is_relayed(cluster, origin, second));
+    let paths = cluster.nodes[&origin].shared.peers.overlay().relayed();
+    assert_eq!(paths.get(&NodeId(leader)), Some(&vec![first, second]));
+    cut_all(&mut cluster, vec![[origin, second], [first, leader]]);
+    (cluster, [origin, first, second, leader])
+}
+
+fn count_logged(cluster: &Cluster, node: u64, text: &str) -> usize {
+    cluster.worlds[&node].logged.iter().filter(|event| event.message.contains(text)).count()
+}
+
+/// The earliest failures are noticed before traffic returns, and the latest after it. The origin has no link to the second relay.
+#[test]
+fn a_write_that_was_lost_in_either_of_two_relays_is_resent_and_the_loss_is_logged() {
+    for position in [1, 2] {
+        for recovered_ms in [300, 700, 900] {
+            let case = format!("relay {position} fails after {recovered_ms} ms");
+            let (mut cluster, line) = line_with_a_recovering_link();
+            let [origin, first, second, leader] = line;
+            let notice = format!("node {origin} reports that messages may have been lost");
+            cluster.advance(recovered_ms);
+            assert!(is_relayed(&cluster, origin, leader), "{case}");
+            let earlier_notices = count_logged(&cluster, leader, &notice);
+            cluster.crash(line[position], false);
+            let asked = cluster.ask(origin, 1, "INCR n");
+            cluster.advance(3_000);
+            assert_eq!(cluster.told(asked), ":1", "{case}");
+            let failure =
+                format!("the former path to node {leader} through node {first}, {second} has failed");
+            assert_eq!(count_logged(&cluster, origin, &failure), 1, "{case}");
+            assert!(count_logged(&cluster, leader, &notice) > earlier_notices, "{case}");
+        }
+    }
+}
+
+#[test]
+fn leaving_two_working_relays_reports_no_loss() {
+    let (mut cluster, [origin, _, _, leader]) = line_with_a_recovering_link();
+    cluster.advance(5_000);
+    for (node, peer) in [(origin, leader), (leader, origin)] {
+        assert_eq!(count_logged(&cluster, node, &format!("the link to node {peer} works again")), 1);
+        assert_eq!(count_logged(&cluster, node, &format!("the former path to node {peer} ")), 0);
     }
 }
 
