@@ -142,6 +142,24 @@ fn expired_keys_and_fields_are_hidden_before_they_are_removed() {
     );
 }
 
+/// No field expires here, because an expired field alone makes a query check each document.
+#[test]
+fn hundreds_of_expired_keys_change_no_count_or_score() {
+    let mut all = Partitions::new(1, "SCHEMA t TEXT");
+    all.write(&["HSET", "kept", "t", "lamp"]);
+    let replies = |all: &mut Partitions| ["lamp", "*"].map(|query| all.search(query, "NOCONTENT WITHSCORES"));
+    let alone = replies(&mut all);
+    for key in (0..600).map(|number| number.to_string()) {
+        all.write(&["HSET", &key, "t", "desk lamp"]);
+        all.write(&["PEXPIRE", &key, "5"]);
+    }
+    assert_eq!(all.search("lamp", "LIMIT 0 0"), "601");
+    all.all[0].0.now_ms += 5;
+    all.write(&["SET", "tick", "1"]);
+    assert!(all.all[0].0.partition.len() > 500, "most expired keys are still stored");
+    assert_eq!(replies(&mut all), alone);
+}
+
 #[test]
 fn a_document_that_changes_before_it_is_fetched_still_matches() {
     let churn = ["DEL 1", "DEL x", "DEL 2", "DEL x", "DEL 3", "DEL x", "DEL 4"];

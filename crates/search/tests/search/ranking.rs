@@ -53,6 +53,37 @@ fn scores_follow_the_formulas_of_redis() {
     }
 }
 
+/// The formulas are those of the page "Scoring documents" in Redis's manual. Redis rounds rarities and distances down, and measures distances
+/// from the rarest word on. Here those numbers are whole and the rarest word comes first, so the formulas hold as they are written.
+#[test]
+fn scorers_apply_document_scores_distances_and_unions_as_documented() {
+    let document_score = 0.5;
+    // With the field's weight, `a` has `lamp` 3 times and `oak` 5 times, and its length is 10. The mean length is 14 / 3.
+    let rarity = |having: f64| (1.0 + 3.0 / having).log2();
+    let sum = 3.0 * rarity(1.0) + rarity(3.0) + rarity(3.0);
+    let distance = f64::hypot(3.0, 4.0);
+    let saturation = 1.2 * (0.25 + 0.75 * 10.0 / (14.0 / 3.0));
+    let okapi = f64::ln(1.0 + 2.5 / 1.5) * 3.0 * 2.2 / (3.0 + saturation);
+    for partitions in [1, 3] {
+        let mut all = Partitions::new(partitions, "SCORE_FIELD s SCHEMA t TEXT u TEXT WEIGHT 2");
+        all.write(&["HSET", "a", "t", "lamp oak oak red oak oak oak desk", "u", "lamp", "s", "0.5"]);
+        all.write(&["HSET", "b", "t", "red desk", "s", "1"]);
+        all.write(&["HSET", "c", "t", "desk red", "s", "1"]);
+        for (query, scorer, expected) in [
+            ("lamp red desk", "TFIDF", document_score * sum / 5.0 / distance),
+            ("lamp red desk", "TFIDF.DOCNORM", document_score * sum / 10.0 / distance),
+            ("lamp", "BM25STD", document_score * okapi),
+            ("lamp", "BM25STD.TANH BM25STD_TANH_FACTOR 2", (document_score * okapi / 2.0).tanh()),
+            ("red (lamp|oak)", "DISMAX", 1.0 + 5.0),
+            ("lamp red desk", "DOCSCORE", document_score),
+        ] {
+            let reply = all.search(query, &format!("NOCONTENT WITHSCORES SCORER {scorer}"));
+            let score: f64 = reply.strip_prefix("1 a ").unwrap_or_else(|| panic!("{reply}")).parse().unwrap();
+            assert!((score - expected).abs() < 1e-6, "{query} by {scorer}: {score}, not {expected}");
+        }
+    }
+}
+
 #[test]
 fn a_pattern_with_many_terms_scores_the_same_in_any_partitioning() {
     let [one, several] = [1, 4].map(|partitions| {
