@@ -1,12 +1,18 @@
 //! Readers and `MAXSTALENESS`, for every protocol with a log. Node 4 has the reader, and node 5 is its neighbor.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use keypact_protocol::NodeId;
 use keypact_replica::Replica;
 use keypact_resp::Value;
 use keypact_shared::wire::Frame;
+use keypact_shared::wire::readers::ReaderMessage;
 
 use super::cluster::Cluster;
 use super::regional_placement::{cut_off, groups, located, ok, until_placed};
 use super::sizes::{pairs, subset};
+use crate::Event;
 
 const PROTOCOLS: [&str; 3] = ["raft", "chain", "leader-follower"];
 
@@ -125,6 +131,37 @@ fn stale_reads_stay_in_the_region_until_they_would_be_too_old() {
         cluster.advance(500);
         for node in [4, 5] {
             assert_eq!(cluster.call(node, 2, "GET k:a"), Value::bulk("2"), "{protocol}");
+        }
+    }
+}
+
+/// The answers from before the write are too old when they arrive, and the later ones name a position that the reader lacks.
+#[test]
+fn delayed_answers_to_probes_do_not_make_a_reader_fresh() {
+    for protocol in subset(&PROTOCOLS, &[0]) {
+        let mut cluster = with_keyspace(&format!("{protocol} READERS eu MAXSTALENESS 500"));
+        ok(&mut cluster, 1, "SET k:a 1");
+        until_copied(&mut cluster);
+        cluster.advance(500);
+        let delayed = Rc::new(RefCell::new(Vec::new()));
+        let captured = Rc::clone(&delayed);
+        cluster.loses = Box::new(move |from, to, sent| {
+            let Frame::Reader { frame, .. } = &sent.0 else { return false };
+            if to == 4 && matches!(frame.message, ReaderMessage::Fresh(..)) {
+                captured.borrow_mut().push(Event::Peer { from: NodeId(from), frame: sent.clone() });
+            }
+            to == 4
+        });
+        cluster.until(|_| !delayed.borrow().is_empty());
+        ok(&mut cluster, 1, "SET k:a 2");
+        assert_eq!(cluster.run(4, 2, "GET k:a"), "1", "{protocol}: the reader lacks the write");
+        let before_write = delayed.borrow().len();
+        cluster.advance(510);
+        let answers = delayed.take();
+        assert!(answers.len() > before_write, "{protocol}: the reader still probes");
+        for answer in answers {
+            cluster.input(4, answer);
+            assert_eq!(cluster.call(4, 2, "GET k:a"), Value::bulk("2"), "{protocol}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Relocations on whole nodes: under writers, across crashes, and with a node that learns of the switch late.
 
-use keypact_catalog::{CATALOG, Catalog, DEFAULT_KEYSPACE, Phase, Relocation, System};
+use keypact_catalog::{CATALOG, Catalog, DEFAULT_KEYSPACE, Phase, Relocation, Replication, System};
 use keypact_resp::Value;
 use keypact_shared::wire::Frame;
 
@@ -9,6 +9,8 @@ use super::sizes::pairs;
 use crate::backup::{Loss, Salvage};
 
 const COUNTERS: [&str; 4] = ["k:a", "k:m", "k:z", "other"];
+const PHASES: [fn(Phase) -> bool; 3] =
+    [|it| it == Phase::Copying, |it| it == Phase::Fenced, |it| matches!(it, Phase::Switched(_))];
 
 fn ok(cluster: &mut Cluster, text: &str) {
     let node = *cluster.nodes.keys().next().expect("a node runs");
@@ -131,29 +133,48 @@ fn until_phase(cluster: &mut Cluster, is_wanted: impl Fn(Phase) -> bool) {
     panic!("the phase does not come");
 }
 
+/// Begins a change, and in this phase crashes the catalog's leader or every node. Returns when the change has ended.
+fn crash_during(cluster: &mut Cluster, change: &str, phase: fn(Phase) -> bool, is_everyone: bool) {
+    cluster.advance(1_000);
+    let leader = catalog_leader(cluster);
+    cluster.ask(leader, 9, &format!("KEYSPACE {change}"));
+    until_phase(cluster, phase);
+    let catalog = cluster.nodes[&leader].catalog();
+    assert_eq!(Catalog::from_chunk(&catalog.to_chunk()).as_ref(), Ok(catalog));
+    let victims = if is_everyone { vec![1, 2, 3] } else { vec![leader] };
+    victims.iter().for_each(|node| cluster.crash(*node, true));
+    cluster.advance(1_000);
+    victims.iter().for_each(|node| cluster.start(*node));
+    cluster.until_ready();
+    until_done(cluster);
+}
+
 #[test]
 fn a_change_survives_a_crash_of_any_nodes_in_any_phase() {
-    let phases: [fn(Phase) -> bool; 3] =
-        [|it| it == Phase::Copying, |it| it == Phase::Fenced, |it| matches!(it, Phase::Switched(_))];
     let mut cluster = Cluster::current(3, |_| ());
     ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7 other 7");
     let changes = ["CREATE k ADOPT REPLICATION leader-follower DURABILITY everysec", "DROP k KEEP"];
-    let cases = pairs(&phases, &[true, false]).into_iter();
+    let cases = pairs(&PHASES, &[true, false]).into_iter();
     for ((phase, is_everyone), change) in cases.flat_map(|case| changes.map(|change| (case, change))) {
-        cluster.advance(1_000);
-        let leader = catalog_leader(&cluster);
-        cluster.ask(leader, 9, &format!("KEYSPACE {change}"));
-        until_phase(&mut cluster, phase);
-        let catalog = cluster.nodes[&leader].catalog();
-        assert_eq!(Catalog::from_chunk(&catalog.to_chunk()).as_ref(), Ok(catalog));
-        let victims = if is_everyone { vec![1, 2, 3] } else { vec![leader] };
-        victims.iter().for_each(|node| cluster.crash(*node, true));
-        cluster.advance(1_000);
-        victims.iter().for_each(|node| cluster.start(*node));
-        cluster.until_ready();
-        until_done(&mut cluster);
+        crash_during(&mut cluster, change, phase, is_everyone);
         let has_keyspace = cluster.nodes[&1].catalog().topology().user_keyspace(b"k").is_some();
         assert_eq!(has_keyspace, change.contains("ADOPT"), "{change}");
+        assert_counters(&mut cluster, 7, change);
+    }
+}
+
+/// Unlike a target with a log, a gossip target recognizes no repeated import.
+#[test]
+fn a_change_into_gossip_survives_a_crash_in_any_phase() {
+    for (phase, is_everyone) in pairs(&PHASES, &[true, false]) {
+        let mut cluster = Cluster::current(3, |_| ());
+        ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7 other 7");
+        let change = "CREATE k ADOPT REPLICATION gossip DURABILITY everysec";
+        crash_during(&mut cluster, change, phase, is_everyone);
+        let target = cluster.nodes[&1].catalog().group(cluster.group_of("k:a")).expect("it is routed");
+        assert_eq!(target.policy.replication, Replication::Gossip);
+        // A node that was down at the switch gets the keys from its peers.
+        cluster.until(|cluster| cluster.nodes.values().all(|node| node.status().keys == 4));
         assert_counters(&mut cluster, 7, change);
     }
 }
