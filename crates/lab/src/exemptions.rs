@@ -155,6 +155,8 @@ exemptions! {
         "The partition or [node](../operate/capacity.md#overload) is overloaded";
     InFlightOnFailedLink, "in-flight-on-failed-link", "operate/troubleshooting.md",
         "Writes in flight on the failed link are treated as in a failover";
+    BehindScript, "behind-script", "build/transactions.md",
+        "A transaction across partitions locks the whole partition of each script in it, so all other commands there wait for its commit.";
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/recovery.md",
         "Each partition takes the most advanced surviving log, including entries that are not known to be committed.";
     NoSurvivingCopy, "no-surviving-copy", "operate/recovery.md",

@@ -10,6 +10,7 @@ mod excuses;
 mod placement;
 mod record;
 mod requests;
+mod script_locks;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -7,6 +7,7 @@ use keypact_simulator::{MILLISECOND_NS, SECOND_NS};
 
 use super::couplings::Couplings;
 use super::placement::Placement;
+use super::script_locks::ScriptLocks;
 
 /// A frame that takes longer counts as delayed. Two such trips stay below `slow_node_ms`, the shortest time to which nodes react.
 const FRAME_NS_MAX: u64 = 20 * MILLISECOND_NS;
@@ -93,6 +94,7 @@ pub(in crate::cluster::swarm) struct FaultRecord {
     leads_ms: BTreeMap<NodeId, [u64; 2]>,
     pub(super) placement: Placement,
     pub(in crate::cluster::swarm) couplings: Couplings,
+    pub(in crate::cluster::swarm) script_locks: ScriptLocks,
 }
 
 impl FaultRecord {

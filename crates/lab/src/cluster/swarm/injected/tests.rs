@@ -198,3 +198,20 @@ fn a_description_has_the_latest_fault_on_each_side_of_the_scope() {
     assert!(inside.contains(r#"Change("s1"), Period { from_ns: 5, until_ns: 6 }"#), "{text}");
     assert!(outside.contains(r#"Change("s2"), Period { from_ns: 7, until_ns: 8 }"#), "{text}");
 }
+
+#[test]
+fn only_a_script_inside_a_transaction_may_lock_its_whole_partition() {
+    let cases = [
+        ("MULTI; EVAL return(1) 1 s1:a; SET s2:a 1; EXEC", true),
+        ("MULTI; EVAL return(1) 1 s2:a; SET s1:a 1; EXEC", false),
+        ("MULTI; SET s1:a 1; EXEC; EVAL return(1) 1 s1:a", false),
+    ];
+    for (commands, expected) in cases {
+        let mut locks = FaultRecord::default().script_locks;
+        for command in commands.split(';') {
+            locks.note((ClientId(0), 0), &parse_command(command), 5 * MS);
+        }
+        assert_eq!(locks.may_cover("s1", 5 * MS), expected, "{commands}");
+        assert!(!locks.may_cover("s1", 6 * MS), "{commands}");
+    }
+}

@@ -62,6 +62,7 @@ impl Observer<ClusterProcess> for FaultWatch {
         }
         for (connection, command) in &deliveries.commands {
             record.couplings.note(*connection, command);
+            record.script_locks.note(*connection, command, now_ns);
             requests::note(command, record, now_ns);
         }
         let lead_ms = clock_lead_ms(process, now_ns);

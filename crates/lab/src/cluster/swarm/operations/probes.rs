@@ -17,7 +17,7 @@ use super::standing_faults::StandingFault;
 use crate::clients::{self, Answer, Workload, has_error_code, is_unavailable, parse_command, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::layouts::{self, Layout};
-use crate::cluster::swarm::stage::{Shared, think_ns};
+use crate::cluster::swarm::stage::{Shared, Stage, think_ns};
 use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
@@ -33,6 +33,8 @@ const RECOVERY_NS: u64 = 40 * SECOND_NS;
 const SHORTEST_FAULT_NS: u64 = 1_500 * MILLISECOND_NS;
 /// Once a partition has resumed, a router waits up to this long for the old leader before it resends a command.
 const RESEND_NS: u64 = 250 * MILLISECOND_NS;
+/// A transaction that began this long before a fault may still hold its locks. It is the default of `command_timeout_ms`.
+const TRANSACTION_NS: u64 = 10 * SECOND_NS;
 
 #[derive(Debug)]
 struct Probe {
@@ -46,6 +48,16 @@ struct Probe {
 }
 
 impl Probe {
+    /// How long after its deadline it may still wait for another client's transaction, which begins once the partition has resumed.
+    fn lock_wait_ns(&self, fault: StandingFault) -> u64 {
+        match (fault, &self.keyspaces[..]) {
+            (StandingFault::CrashOnSlowDisks { .. }, [only]) => {
+                fault.bound_ns(None) - fault.bound_ns(Some(only.replication))
+            }
+            _ => 0,
+        }
+    }
+
     fn command(&self, client: &mut Client<'_>) -> String {
         // These names fall on both sides of a split, and into all hash partitions.
         let suffix = format!("k{}-probe-{}", client.random.below(4), client.index);
@@ -85,32 +97,42 @@ impl Trial {
         });
         let commands = vec![parse_command(&probe.command(client))];
         let may_be_resent = matches!(self.fault, StandingFault::Links) && client.now_ns < deadline_ns;
-        let mut timeout_ns = deadline_ns.saturating_sub(client.now_ns);
+        let mut timeout_ns = (deadline_ns + probe.lock_wait_ns(self.fault)).saturating_sub(client.now_ns);
         if may_be_resent {
             timeout_ns += RESEND_NS;
         }
         client.call_in(probe.keyspaces[0].database, (), commands, timeout_ns);
     }
 
-    fn answered(&mut self, index: usize, answer: &Answer, is_overloaded: bool) -> Result<(), Violation> {
+    fn answered(&mut self, index: usize, answer: &Answer, stage: &Stage) -> Result<(), Violation> {
         let Trial { fault, began_ns, spared, probes } = self;
         let probe = &mut probes[index];
+        let began_ms = *began_ns / MILLISECOND_NS;
+        let is_late = probe.deadline_ns < Some(answer.now_ns);
+        if is_late && probe.lock_wait_ns(*fault) > 0 {
+            let since_ns = began_ns.saturating_sub(TRANSACTION_NS);
+            let may_be_locked = stage.faults.script_locks.may_cover(&probe.keyspaces[0].name, since_ns);
+            require(Exemption::BehindScript.applies(may_be_locked), "served-during-fault", || {
+                format!(
+                    "{fault:?} began at {began_ms} ms and spared {spared:?}, but {probe:?} was not served in time"
+                )
+            })?;
+        }
         if let Some(error) = answer.error() {
             // A plain write queues for memory, but a transaction needs capacity in all its partitions at once.
             let is_refused = has_error_code(error, "TRYAGAIN");
-            if Exemption::Overloaded.applies(is_overloaded && is_refused && probe.keyspaces.len() > 1) {
+            if Exemption::Overloaded.applies(stage.is_overloaded && is_refused && probe.keyspaces.len() > 1) {
                 probe.is_done = true;
                 return Ok(());
             }
             // The connection breaks at the deadline.
             let may_retry = !answer.is_broken && !matches!(fault, StandingFault::SlowDisks { .. });
             return require(may_retry && is_unavailable(error), "served-during-fault", || {
-                let began_ms = *began_ns / MILLISECOND_NS;
                 format!("{fault:?} began at {began_ms} ms and spared {spared:?}, but {probe:?} got {error:?}")
             });
         }
-        // Only the time for a resend lets a reply come after the deadline. This counts such replies.
-        Exemption::InFlightOnFailedLink.applies(probe.deadline_ns < Some(answer.now_ns));
+        // After a failure of links, only the time for a resend lets a reply come late. This counts such replies.
+        Exemption::InFlightOnFailedLink.applies(is_late && matches!(fault, StandingFault::Links));
         probe.deadline_ns = None;
         probe.writes_next = !probe.writes_next;
         probe.successes += 1;
@@ -211,7 +233,7 @@ impl Workload for Probes {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         if let Some(trial) = &mut self.trial {
-            return trial.answered(client.index, &answer, self.stage.borrow().is_overloaded);
+            return trial.answered(client.index, &answer, &self.stage.borrow());
         }
         let since_ns = *self.recovering_since_ns.get_or_insert(answer.sent_ns);
         let deadline_ns = since_ns + RECOVERY_NS;
