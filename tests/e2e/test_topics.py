@@ -3,6 +3,7 @@
 import itertools
 from concurrent.futures import ThreadPoolExecutor
 
+import observing
 import pytest
 from harness import Error, encode, wait_for
 
@@ -22,9 +23,25 @@ def create_topics(cluster):
 
 
 def subscribe(node, name, verb="SUBSCRIBE"):
-    connection = node.connect()
+    return subscribe_on(node.connect(), name, verb)
+
+
+def subscribe_on(connection, name, verb="SUBSCRIBE"):
     assert connection(verb, name) == [verb.lower().encode(), name.encode(), 1]
     return connection
+
+
+def two_connections_to_one_core(node):
+    first = node.connect()
+
+    def connect_to_same_core():
+        second = node.connect()
+        if observing.info(second, "all").get("keypact_core") == observing.info(first, "all").get("keypact_core"):
+            return second
+        second.close()
+        return None
+
+    return first, wait_for(connect_to_same_core, "the shared port to reach the same core")
 
 
 def receive(subscriber, count):
@@ -32,10 +49,14 @@ def receive(subscriber, count):
 
 
 def publish(node, channel, payloads):
-    """Publishes in one pipeline, and returns the counts."""
     with node.connect() as connection:
-        connection.socket.sendall(b"".join(encode("PUBLISH", channel, payload) for payload in payloads))
-        replies = [connection.read() for _ in payloads]
+        return publish_on(connection, channel, payloads)
+
+
+def publish_on(connection, channel, payloads):
+    """Publishes in one pipeline, and returns the counts."""
+    connection.socket.sendall(b"".join(encode("PUBLISH", channel, payload) for payload in payloads))
+    replies = [connection.read() for _ in payloads]
     assert all(isinstance(reply, int) for reply in replies), set(replies)
     return replies
 
@@ -131,19 +152,33 @@ def test_a_message_acknowledged_in_isolation_survives_a_kill(network, make_clust
 
 def test_a_subscriber_that_would_miss_messages_is_disconnected(network, make_cluster):
     a, b, c = create_topics(make_cluster(network=network, maxmemory="8mb")).nodes  # Retains 1 MiB per order.
-    subscribers, plain = {order: subscribe(c, order) for order in ORDERS}, subscribe(c, "plain")
+    # Each core notices its gap by itself, and then disconnects a new subscriber too.
+    pairs = {order: two_connections_to_one_core(c) for order in ORDERS}
+    for order, (subscriber, _) in pairs.items():
+        subscribe_on(subscriber, order)
+    plain = subscribe(c, "plain")
     network.partition([c], [a, b])
-    for order in ORDERS:
-        publish(a, f"{order}:other", ["waits until the node is known to be down"])
-        publish(a, f"{order}:other", ["x" * 100_000] * 30)
-        publish(a, order, ["missed"])
-    assert info(a, "fifo")["retained-bytes"] <= 1 << 20
+    # Messages from another core would not be ordered after the lost ones.
+    with a.connect() as publisher:
+        for order in ORDERS:
+            publish_on(publisher, f"{order}:other", ["waits until the node is known to be down"])
+            publish_on(publisher, f"{order}:other", ["x" * 100_000] * 30)
+            publish_on(publisher, order, ["missed"])
+        assert info(publisher, "fifo")["retained-bytes"] <= 1 << 20
+
+        def has_closed_connections():
+            rows = publisher("CLUSTER", "NODES").splitlines()
+            return all(b"disconnected" in row for row in rows if f" {c.host}:".encode() in row)
+
+        # An open connection could still deliver all that was queued on it.
+        assert f" {c.host}:".encode() in publisher("CLUSTER", "NODES")
+        wait_for(has_closed_connections, "the connections to the isolated host to close")
     network.heal()
-    for order, subscriber in subscribers.items():
+    for order, (subscriber, spare) in pairs.items():
         assert subscriber.read().startswith("TOPICGAP")
         with pytest.raises(ConnectionError):
             subscriber.read()
-        with subscribe(c, f"{order}:again") as again:
+        with subscribe_on(spare, f"{order}:again") as again:
             publish(a, f"{order}:again", ["resumed"])
             assert receive(again, 1) == ["resumed"]
     publish(c, "plain", ["kept"])
