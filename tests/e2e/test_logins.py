@@ -181,10 +181,22 @@ def test_a_node_that_awaits_a_newer_catalog_answers_every_login(network, make_cl
     leader = cluster.leader("catalog")
     victim = cluster.followers("catalog")[0]
     create(leader, "app")
-    # Only small packets reach it from now on, and their senders are not told.
-    ip(f"link set n{victim.id} mtu 600", "rule add iif lo ipproto icmp blackhole")
-    with leader.connect() as loader:
-        loader.send("SCRIPT", "LOAD", "return 1 -- " + " ".join(map(str, range(130_000))))
-        wait_for(lambda: "cannot confirm" in str(reply_to(victim, "PING")), "the end of the lease")
+    silence = f"node {victim.id} has stopped sending heartbeats"
     setup = [("HELLO", 3), ("SELECT", 1), ("MULTI",), ("CLIENT", "SETNAME", "x")]
-    assert_dismissed(victim, LOGINS + setup)
+    ip("rule add iif lo ipproto icmp blackhole")
+    # If the script blocks its links to both peers, the node is cut off instead, and rightly accepts the users that it has.
+    for attempt in range(12):
+        leader.wait_healthy(timeout=60)
+        silences = leader.log().count(silence)
+        # Only small packets reach it from now on, and their senders are not told.
+        ip(f"link set n{victim.id} mtu 600")
+        with leader.connect() as loader:
+            loader.send("SCRIPT", "LOAD", f"return {attempt} -- " + " ".join(map(str, range(130_000))))
+            wait_for(lambda: "cannot confirm" in str(reply_to(victim, "PING")), "the end of the lease")
+        try:
+            return assert_dismissed(victim, LOGINS + setup)
+        except AssertionError:
+            if leader.log().count(silence) == silences:
+                raise
+        ip(f"link set n{victim.id} mtu 1500")
+    pytest.fail("the node was cut off in every attempt")
