@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_data::Command;
-use keypact_data::script::is_call;
+use keypact_data::{Command, Family};
 
 use super::requests::prefix_of;
 use crate::cluster::deliveries::ConnectionId;
@@ -21,7 +20,7 @@ impl ScriptLocks {
         match command.spec().name {
             "multi" => _ = self.queuing.insert(connection),
             "exec" | "discard" | "reset" => _ = self.queuing.remove(&connection),
-            _ if is_call(command) && self.queuing.contains(&connection) => {
+            _ if command.spec().family() == Family::Scripting && self.queuing.contains(&connection) => {
                 self.arrived_ns.extend(command.keys().map(|key| (prefix_of(key), now_ns)));
             }
             _ => {}

@@ -108,7 +108,8 @@ fn a_panic_stops_only_its_keyspace_and_only_until_the_cluster_has_settled() {
         record.may_have_stopped(&scope(record, keyspace), call(at_ms))
     };
     assert!(!is_excused(&record, "s1", 9_000));
-    requests::note(&parse_command("PANIC.WRITE s1:k failed"), &mut record, 10_000 * MS);
+    let panic = parse_command("EVAL redis.call('panic.write',KEYS[1],'failed') 1 s1:k");
+    requests::note(&panic, &mut record, 10_000 * MS);
     assert!(is_excused(&record, "s1", 11_000));
     assert!(!is_excused(&record, "s2", 11_000));
     assert!(!is_excused(&record, "s1", 18_000));
