@@ -102,7 +102,8 @@ impl Operations {
             return;
         }
         // Decisions about the topology are made in order, each on the result of the one before.
-        let mut is_blocked = awaits_locations(cx, shared);
+        let is_overtaken = self.is_overtaken();
+        let mut is_blocked = awaits_locations(cx, shared) || is_overtaken;
         let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
         // A swap waits until the one before has been answered, by when every node has routed the commands that it held.
         let mut is_swapping = cx.catalog().databases().pending_swap().is_some();
@@ -134,6 +135,15 @@ impl Operations {
             }
             false
         });
+        if is_overtaken && !self.is_overtaken() {
+            cx.set_timer_no_later(RESUME_TIMER, cx.now_ns() + 1);
+        }
+    }
+
+    /// Whether a queued request comes before one whose change is being committed. Later requests pass one that is being assessed.
+    fn is_overtaken(&self) -> bool {
+        let is_queued = |operation: &&Operation| matches!(operation.stage, Stage::Queued);
+        self.running.iter().skip_while(|operation| !is_queued(operation)).any(Operation::is_changing_topology)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Guards the catalog: written once, equal on all nodes, whatever leaders come and go.
 
+mod concurrent_changes;
 mod control;
 mod cores;
 mod host_loss;
