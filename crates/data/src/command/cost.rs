@@ -6,6 +6,7 @@
 
 pub(crate) mod entries;
 mod growth;
+mod sampling;
 pub(crate) mod weights;
 
 use core::cell::Cell;
@@ -27,6 +28,7 @@ use crate::store::slot::Slot;
 use crate::values::Kind;
 use crate::values::collection::Collection;
 use crate::{Command, Spec};
+pub(crate) use sampling::sum;
 use weights::*;
 
 /// From here on a command is long by any standard, so estimating stops or extrapolates.
@@ -270,19 +272,10 @@ impl<'a> Meter<'a> {
     /// The sum of `cost` over the existing keys among the arguments at `indices`.
     pub(crate) fn each_key(
         &self,
-        mut indices: impl Iterator<Item = usize>,
+        indices: impl Iterator<Item = usize>,
         mut cost: impl FnMut(&'a Slot) -> f64,
     ) -> f64 {
-        let mut sum = 0.0;
-        let mut done = 0.0;
-        while let Some(index) = indices.next() {
-            sum += self.slot(self.argument(index)).map_or(0.0, &mut cost);
-            done += 1.0;
-            if sum >= LONG_NS {
-                return sum + sum / done * indices.size_hint().0 as f64;
-            }
-        }
-        sum
+        sum(indices.map(|index| self.slot(self.argument(index)).map_or(0.0, &mut cost)))
     }
 
     /// About how many keys have expired, or have fields that have, but are not yet removed.

@@ -304,6 +304,19 @@ fn a_part_of_a_batch_pays_for_what_earlier_parts_put_into_its_key() {
 }
 
 #[test]
+fn one_long_part_of_a_batch_says_nothing_about_the_others() {
+    let mut partition = prepared("_ list", SMALL);
+    with_text(&mut partition, "set a", 9_000);
+    let cost = |parts: &[Command]| partition.estimates().cost_ns(&entry::batch(None, parts));
+    let mut parts = vec![parse("lcs a a")];
+    let alone_ns = cost(&parts);
+    assert!(alone_ns > 10_000_000);
+    parts.extend((0..100).map(|_| parse("incr n")));
+    assert!((alone_ns..2 * alone_ns).contains(&cost(&parts)));
+    assert!(cost(&vec![parse("lcs a a"); 100]) > 90 * alone_ns);
+}
+
+#[test]
 fn no_arguments_make_an_estimate_panic() {
     let partition = prepared("_ list set zset pending hash phrase", 600);
     let pool = words(

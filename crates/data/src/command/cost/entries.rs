@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{ParticipantBody, Work};
 
+use super::sampling::Sample;
 use super::*;
 use crate::containers::{tail, u128_at};
 use crate::entry::{MALFORMED, range, transaction};
@@ -110,16 +111,17 @@ impl<'a> Sequence<'a> {
         depth: usize,
     ) {
         let arguments = carrier.arguments();
-        let before_ns = self.total_ns;
         let stores_reply = stores_reply || crate::entry::once::is_wrapped(carrier);
         self.total_ns += watch_ns(self.meter.store, carrier);
-        for (index, done) in parts.clone().zip(0u32..) {
-            if self.total_ns >= LONG_NS {
-                self.total_ns +=
-                    (self.total_ns - before_ns) / f64::from(done.max(1)) * (parts.end - index) as f64;
+        let mut sample = Sample::default();
+        for index in parts.clone() {
+            if let Some(rest_ns) = sample.extrapolate(parts.end - index) {
+                self.total_ns += rest_ns;
                 return;
             }
+            let before_ns = self.total_ns;
             self.add(arguments.slice(index), stores_reply, is_last && index + 1 == parts.end, depth);
+            sample.add(self.total_ns - before_ns);
         }
     }
 

@@ -132,17 +132,18 @@ fn get_cost(meter: &Meter<'_>) -> Estimate {
         |at: &usize| ["indent", "newline", "space"].iter().any(|name| is(meter.argument(at - 1), name));
     let layout_bytes: usize =
         (3..meter.arguments.len()).filter(is_layout).map(|at| meter.argument(at).len()).sum();
-    Ok(sum((2..meter.arguments.len().max(3)).map(|at| cost(meter, 1, at, 0))) * (1 + layout_bytes) as f64)
+    Ok(cost::sum((2..meter.arguments.len().max(3)).map(|at| cost(meter, 1, at, 0)))
+        * (1 + layout_bytes) as f64)
 }
 
 fn mget_cost(meter: &Meter<'_>) -> Estimate {
-    Ok(sum(meter.command.key_indices().map(|at| cost(meter, at, meter.arguments.len() - 1, 0))))
+    Ok(cost::sum(meter.command.key_indices().map(|at| cost(meter, at, meter.arguments.len() - 1, 0))))
 }
 
 /// A path below the root copies its document, which may consist of all earlier values and their copies.
 fn mset_cost(meter: &Meter<'_>) -> Estimate {
     let mut earlier_bytes = 0;
-    Ok(sum(meter.command.key_indices().map(|at| {
+    Ok(cost::sum(meter.command.key_indices().map(|at| {
         let path = meter.argument(at + 1);
         let input = meter.argument(at + 2).len();
         if has_one_match(path) {
@@ -154,15 +155,4 @@ fn mset_cost(meter: &Meter<'_>) -> Estimate {
         earlier_bytes = bytes.saturating_mul(input).min(super::node::BYTES_MAX);
         path_ns(path, bytes, input)
     })))
-}
-
-/// Extrapolates once the command is known to be long.
-fn sum(mut costs: impl Iterator<Item = f64>) -> f64 {
-    let (mut total, mut count) = (0.0, 0.0);
-    while total < cost::LONG_NS
-        && let Some(ns) = costs.next()
-    {
-        (total, count) = (total + ns, count + 1.0);
-    }
-    total + total / f64::max(count, 1.0) * costs.size_hint().0 as f64
 }
