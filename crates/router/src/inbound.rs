@@ -29,7 +29,7 @@ use keypact_support::table::Table;
 use keypact_support::units::MS;
 use smallvec::SmallVec;
 
-use crate::router::discard_ending;
+use crate::router::{FAST_SWEEP_NS, discard_ending};
 use crate::stream::RETENTION_MARGIN_MS;
 
 const STREAMS_MAX: usize = 65_536;
@@ -37,6 +37,9 @@ const STREAMS_MAX: usize = 65_536;
 const PARKED_MAX: usize = 4_096;
 /// The stored reply to a resend's first copy is kept for at least this long after the resend arrives.
 const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
+/// How long a command waits here for room in the log. A refusal would cost its sender about as long, and a resend of its whole pipeline.
+/// After that it is refused, so that a leader which stays short of room holds no commands, and their senders know that none was applied.
+const ROOM_WAIT_NS: u64 = 50 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
 /// Peer processes for which the highest forgotten generation is kept.
@@ -202,9 +205,15 @@ impl Stream {
         let candidate = Candidate::new(session, &command, env);
         let admission = replica.as_mut().map(|replica| replica.admit(candidate, freshness, env));
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
-            env.shared.counters.waits_for_room += u64::from(admission == Some(Admission::Backpressured));
+            let lacks_room = admission == Some(Admission::Backpressured);
+            env.shared.counters.waits_for_room += u64::from(lacks_room);
             self.parked.insert(place, Received { command, conditions, at_ns, term });
-            self.refuse(groups, env);
+            let now_ns = env.now_ns();
+            if lacks_room && now_ns < at_ns + ROOM_WAIT_NS {
+                env.shared.timers.set_no_later(TimerKey::ResumeInbound(id), now_ns + FAST_SWEEP_NS);
+            } else {
+                self.refuse(groups, env);
+            }
             return false;
         };
         let client = (self.sender.key.node, session);
@@ -468,7 +477,7 @@ impl Inbound {
         Ok(self.last_id)
     }
 
-    pub(crate) fn resume(&mut self, id: u64, groups: &mut Groups, env: &mut Env<'_>) {
+    pub fn resume(&mut self, id: u64, groups: &mut Groups, env: &mut Env<'_>) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.resume(id, groups, env);
         }

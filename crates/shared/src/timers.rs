@@ -17,6 +17,8 @@ pub enum TimerKey {
     Sweep,
     /// Removal of idle inbound streams.
     SweepInbound,
+    /// The inbound stream with this id tries again to start a write that has found no room.
+    ResumeInbound(u64),
     /// The search for abandoned queries.
     SweepQueries,
     /// The next look at which groups are working.

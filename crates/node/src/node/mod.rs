@@ -576,6 +576,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::Module(module, tag) => env.notify(module, Notice::Timer(tag)),
             TimerKey::Sweep => plane.router.sweep(&mut plane.groups, env),
             TimerKey::SweepInbound => plane.inbound.sweep(env),
+            TimerKey::ResumeInbound(id) => plane.inbound.resume(id, &mut plane.groups, env),
             TimerKey::SweepQueries => plane.sweep_queries(env),
             TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),

@@ -80,6 +80,22 @@ fn a_full_log_is_no_missing_leader() {
     );
 }
 
+/// A short lack of room delays a forwarded pipeline no longer than a local one. If it were sent back, it would wait for its node's next sweep.
+#[test]
+fn forwarded_writes_start_soon_after_there_is_room() {
+    let mut cluster = small_tail(3);
+    let (leader, other) = cluster.pair();
+    fill_tail(&mut cluster, leader);
+    let redirects = cluster.nodes[&leader].counters().redirects;
+    let held: Vec<Asked> = (0..3).map(|_| cluster.ask(other, 1, "INCR n")).collect();
+    cluster.advance(1);
+    assert_eq!(cluster.told(held[0]), "nothing");
+    cluster.worlds.get_mut(&leader).expect("it is there").checkpoints_hang = false;
+    cluster.advance(15);
+    assert_eq!(held.iter().map(|one| cluster.told(*one)).collect::<Vec<_>>(), [":1", ":2", ":3"]);
+    assert_eq!(cluster.nodes[&leader].counters().redirects, redirects);
+}
+
 /// A checkpoint makes room piece by piece: those go first that have waited longest, and who comes now goes behind them.
 #[test]
 fn who_waits_longest_for_room_goes_first() {
