@@ -76,6 +76,7 @@ impl Observer<ClusterProcess> for ClockWatch {
         // A command can come in the same step as the confirmation, but before it.
         if !self.confirmed.contains(&id) {
             stage.last_unconfirmed_ns = Some(now_ns);
+            stage.faults.delays.stepped_unconfirmed(id, &process.deliveries.frames, now_ns);
             if node.members().is_time_confirmed() {
                 self.confirmed.insert(id);
             }

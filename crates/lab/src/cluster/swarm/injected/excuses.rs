@@ -96,6 +96,12 @@ impl FaultRecord {
             .sum()
     }
 
+    /// How far a node may have been behind at or after `since_ns` because it confirmed its time by a late frame. Such a node has caught up
+    /// once all nodes have been connected for a while.
+    pub(in crate::cluster::swarm) fn time_delay_ns(&self, since_ns: u64, now_ns: u64) -> u64 {
+        self.delays.longest_ns(self.last_connected_ns(since_ns, now_ns))
+    }
+
     /// The latest time, up to `at_ns`, at which all nodes had been connected for long enough to hear each other.
     fn last_connected_ns(&self, at_ns: u64, now_ns: u64) -> u64 {
         let separates = |fault: &Fault| {

@@ -6,6 +6,7 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS};
 
 use super::couplings::Couplings;
+use super::delays::Delays;
 use super::placement::Placement;
 use super::script_locks::ScriptLocks;
 
@@ -71,10 +72,11 @@ impl Scope {
     }
 }
 
-struct Frame {
-    sent_ns: u64,
-    from: NodeId,
-    fingerprint: u64,
+#[derive(Clone, Copy)]
+pub(super) struct Frame {
+    pub(super) sent_ns: u64,
+    pub(super) from: NodeId,
+    pub(super) fingerprint: u64,
 }
 
 #[derive(Default)]
@@ -94,6 +96,7 @@ pub(in crate::cluster::swarm) struct FaultRecord {
     leads_ms: BTreeMap<NodeId, [u64; 2]>,
     pub(super) placement: Placement,
     pub(in crate::cluster::swarm) couplings: Couplings,
+    pub(in crate::cluster::swarm) delays: Delays,
     pub(in crate::cluster::swarm) script_locks: ScriptLocks,
 }
 
@@ -138,9 +141,11 @@ impl FaultRecord {
     }
 
     pub(super) fn sent(&mut self, from: NodeId, to: NodeId, fingerprint: u64, now_ns: u64) {
+        let frame = Frame { sent_ns: now_ns, from, fingerprint };
+        self.delays.sent(to, frame);
         let machine = self.machines.entry(to).or_default();
         if !machine.is_down {
-            machine.awaited.push_back(Frame { sent_ns: now_ns, from, fingerprint });
+            machine.awaited.push_back(frame);
         }
     }
 

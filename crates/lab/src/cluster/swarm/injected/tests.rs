@@ -88,6 +88,40 @@ fn a_node_lacks_the_time_of_its_own_outages_until_all_nodes_are_connected() {
 }
 
 #[test]
+fn a_time_may_be_behind_by_the_delay_of_one_frame_to_a_node_that_lacked_it() {
+    // Each case has when a frame was sent, when it arrived, when a key was set, and the delay that counts for that key.
+    let cases: [(&[u64], &[u64], u64, u64); 6] = [
+        (&[8_965], &[10_122], 9_408, 1_157),
+        // The key is set before the victim has caught up, or after that.
+        (&[8_965], &[10_122], 10_200, 1_157),
+        (&[8_965], &[10_122], 11_200, 0),
+        // The network repeats the frame, and the delays do not add up.
+        (&[8_965], &[8_970, 9_500, 10_122], 9_408, 1_157),
+        // The frame is lost, and its sender may repeat it.
+        (&[8_965], &[], 9_408, 0),
+        (&[8_965, 10_117], &[10_122], 9_408, 5),
+    ];
+    for (sends_ms, arrivals_ms, set_ms, expected_ms) in cases {
+        // All nodes crash, and the victim confirms its time just after the last one has returned.
+        let mut record = FaultRecord::default();
+        for (node, until_ms) in NODES.into_iter().zip([7_113, 5_613, 7_113, 10_113]) {
+            record.add(Fault::Down(node), 4_113 * MS, until_ms * MS);
+        }
+        for at_ms in sends_ms {
+            record.sent(NODES[2], VICTIM, 7, at_ms * MS);
+        }
+        for at_ms in arrivals_ms {
+            record.delays.stepped_unconfirmed(VICTIM, &[(NODES[2], 7)], at_ms * MS);
+        }
+        for at_ms in (10_127..=12_000).step_by(100) {
+            record.stepped(VICTIM, &[], at_ms * MS);
+        }
+        let delay_ms = record.time_delay_ns(set_ms * MS, 12_000 * MS) / MS;
+        assert_eq!(delay_ms, expected_ms, "{sends_ms:?} to {arrivals_ms:?}, set at {set_ms}");
+    }
+}
+
+#[test]
 fn a_request_restarts_only_its_own_feeds_and_only_for_earlier_readers() {
     let mut record = record((0, 0));
     requests::note(&parse_command("KEYSPACE DROP s1 KEEP"), &mut record, 10_000 * MS);

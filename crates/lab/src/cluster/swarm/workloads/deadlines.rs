@@ -4,7 +4,7 @@
 //! | property | must hold |
 //! |---|---|
 //! | `deadline-is-kept` | the time to live is never absent, and never longer than it was set unless most clocks are wrong or a node's time is unconfirmed |
-//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace; unless most clocks are wrong, no key loses more time than has passed |
+//! | `expiry-is-not-early` | a long-lived key is there at every linearizable read, and finally in any keyspace; unless most clocks are wrong, no key loses more time than has passed, apart from the skew and the delay of one frame to a node that lacked the time |
 //! | `expiry-is-final` | a key that a linearizable read found expired never returns |
 //! | `liveness` | finally the short-lived keys are gone, unless most clocks are wrong |
 //!
@@ -228,10 +228,13 @@ impl Workload for Deadlines {
             || are_clocks_wrong();
         require(left_ms != NO_DEADLINE && is_bounded, "deadline-is-kept", describe)?;
         let lived_ms = (answer.now_ns - entry.sent_ns) / MILLISECOND_NS + left_ms.max(0).unsigned_abs();
+        let may_lose_ms = || {
+            stage.time_error_ms + stage.faults.time_delay_ns(entry.sent_ns, answer.now_ns) / MILLISECOND_NS
+        };
         // Both times are rounded down.
         let has_lasted = lived_ms + 1 >= entry.lifetime_ms
             || Exemption::GossipRead.applies(is_gossip && is_gone)
-            || Exemption::ClockSkew.applies(lived_ms + stage.time_error_ms >= entry.lifetime_ms)
+            || Exemption::ClockSkew.applies(lived_ms + may_lose_ms() >= entry.lifetime_ms)
             || Exemption::OldClock.applies(entry.is_guessed || is_guessing)
             || are_clocks_wrong();
         require(has_lasted, "expiry-is-not-early", describe)?;
