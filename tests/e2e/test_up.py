@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import signal
 import socket
+import subprocess
 
 import pytest
-from harness import is_running, keypact, wait_for
+from harness import BINARY, Connection, is_running, keypact, wait_for
 from loads import writing
 from ports import HTTP_OFFSET, PEER_OFFSET, free_cluster_port
 
@@ -72,6 +74,31 @@ def test_a_killed_leader_is_restarted_and_loses_no_acknowledged_write(start_up):
         wait_until_all_are_alive(up)
         up.leader()
     assert "SIGKILL" in up.stop()
+
+
+@pytest.mark.parametrize("flags", [[], ["--no-restart"]], ids=["restart", "no-restart"])
+def test_a_node_that_exits_during_the_wait_for_health_does_not_stop_the_others(
+    up_directory, tmp_path, monkeypatch, flags
+):
+    # With full disks the cluster serves, but never becomes healthy.
+    monkeypatch.setenv("KEYPACT_DISK_RESERVE", "100tb")
+    port, log = free_cluster_port(), tmp_path / "up.log"
+    command = [BINARY, "up", "--json", "--dir", up_directory, "--port", str(port), *flags]
+    with log.open("w") as errors, subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors) as up:
+        try:
+            wait_for(lambda: "waiting for the cluster to become healthy" in log.read_text(), "the wait", timeout=60)
+            with Connection("127.0.0.1", port + 1) as client:
+                killed = int(re.search(rb"process_id:(\d+)", client("INFO", "server"))[1])
+            os.kill(killed, signal.SIGKILL)
+            announcement = up.stdout.readline()
+            assert announcement, log.read_text()
+            first, second, third = (node["pid"] for node in json.loads(announcement)["nodes"])
+            assert is_running(first) and is_running(third)
+            assert (second is None) if flags else (second != killed and is_running(second))
+            assert f"node 2 (process {killed}) exited" in log.read_text()
+        finally:
+            up.terminate()
+    assert up.returncode == 0, log.read_text()
 
 
 def test_when_up_is_killed_its_nodes_stop_cleanly(start_up, up_directory):

@@ -33,7 +33,7 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 /// How long they may take to stop cleanly.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// How often nodes that start are asked whether they serve.
-const ASK_EVERY: Duration = Duration::from_millis(25);
+pub(crate) const ASK_EVERY: Duration = Duration::from_millis(25);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lines of its log that are shown when a node ended.
 const LAST_LINES: usize = 12;
@@ -232,13 +232,7 @@ impl Fleet {
     /// # Errors
     /// One ended, which is told with the end of its log; it takes too long; a signal came.
     pub(crate) fn wait_until_serving(&mut self, events: &Receiver<Event>) -> Result<Vec<Answer>, Failure> {
-        let started: Vec<usize> = (0..self.slots.len()).filter(|at| self.pid(*at).is_some()).collect();
-        // A service with several cores has a place for each.
-        let cores = |place: &Place| {
-            place.own_addresses().into_iter().map(|it| (place.clone(), it)).collect::<Vec<_>>()
-        };
-        let (places, addresses): (Vec<Place>, Vec<String>) =
-            started.iter().flat_map(|at| cores(self.place(*at))).unzip();
+        let (places, addresses) = self.running_cores();
         let mut deadline = Instant::now() + START_LIMIT;
         loop {
             match events.recv_timeout(ASK_EVERY) {
@@ -252,14 +246,7 @@ impl Fleet {
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the fleet itself holds a sender"),
             }
             let answers = self.asking.ask_all(&addresses);
-            // Who was removed while it was down serves no more, and may not have been told. Who was never let in waits for an operator.
-            let is_out = |place: &&Place| {
-                let Member { id, incarnation, .. } = place.member;
-                let mut told = answers.iter().flatten();
-                is_stranger(id, told.clone()) || told.any(|answer| answer.is_gone(id, incarnation))
-            };
-            let here = places.iter().zip(&answers).filter(|(place, _)| !is_out(place));
-            if all_serve(&here.map(|(_, answer)| answer.clone()).collect::<Vec<_>>()) {
+            if members_serve(&places, &answers) {
                 return Ok(answers.into_iter().flatten().collect());
             }
             if Instant::now() > deadline {
@@ -281,6 +268,22 @@ impl Fleet {
                 deadline = Instant::now() + START_LIMIT;
             }
         }
+    }
+
+    /// Asks the running nodes once. Returns the answers that came, and whether all of those nodes serve.
+    pub(crate) fn ask_running(&self) -> (Vec<Answer>, bool) {
+        let (places, addresses) = self.running_cores();
+        let answers = self.asking.ask_all(&addresses);
+        let are_serving = members_serve(&places, &answers);
+        (answers.into_iter().flatten().collect(), are_serving)
+    }
+
+    /// The place and the address of each running node. A service with several cores has a place for each.
+    fn running_cores(&self) -> (Vec<Place>, Vec<String>) {
+        let cores = |place: &Place| {
+            place.own_addresses().into_iter().map(|it| (place.clone(), it)).collect::<Vec<_>>()
+        };
+        self.slots.iter().filter(|slot| slot.child.is_some()).flat_map(|slot| cores(&slot.place)).unzip()
     }
 
     fn not_in_time(places: &[Place], answers: &[Result<Answer, String>]) -> Failure {
@@ -345,6 +348,18 @@ impl Drop for Fleet {
     fn drop(&mut self) {
         self.end();
     }
+}
+
+/// Whether the nodes at `places` serve by their `answers`, except those that are outside the cluster.
+fn members_serve(places: &[Place], answers: &[Result<Answer, String>]) -> bool {
+    // Who was removed while it was down serves no more, and may not have been told. Who was never let in waits for an operator.
+    let is_out = |place: &Place| {
+        let Member { id, incarnation, .. } = place.member;
+        let mut told = answers.iter().flatten();
+        is_stranger(id, told.clone()) || told.any(|answer| answer.is_gone(id, incarnation))
+    };
+    let here = places.iter().zip(answers).filter(|(place, _)| !is_out(place));
+    all_serve(&here.map(|(_, answer)| answer.clone()).collect::<Vec<_>>())
 }
 
 fn process_id(pid: u32) -> Pid {

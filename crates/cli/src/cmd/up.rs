@@ -1,7 +1,7 @@
 //! `keypact up`: a whole cluster on this machine, watched.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 
 use clap::Args;
 use keypact_node::internal::sorted::CompactSort;
@@ -113,7 +113,7 @@ impl Up {
                 fleet.start(index)?;
             }
         }
-        let answers = match readiness::wait(&mut fleet, &events) {
+        let answers = match fleet.wait_until_serving(&events) {
             Ok(answers) => answers,
             Err(mut failure) => {
                 fleet.stop(&events);
@@ -123,17 +123,7 @@ impl Up {
                 return Err(failure);
             }
         };
-        self.announce(&fleet, &answers)?;
-        for place in fleet.places() {
-            let id = place.member.id;
-            if is_stranger(id, answers.iter()) {
-                note(format!(
-                    "node {id} does not belong to the cluster yet: keypact node add --id {id} admits it; otherwise delete {}",
-                    place.folder.display()
-                ));
-            }
-        }
-        let result = Watch::new(&mut fleet, &events, &self.dir, self.no_restart).run();
+        let result = self.supervise(&mut fleet, &events, answers);
         fleet.stop(&events);
         result?;
         note(match self.dir.exists() {
@@ -144,6 +134,28 @@ impl Up {
             false => format!("All nodes stopped; {} is gone, and the data with it.", self.place()),
         });
         Ok(())
+    }
+
+    /// Looks after a cluster that has begun to serve with these `answers`, and announces it once it is healthy.
+    fn supervise(
+        &self,
+        fleet: &mut Fleet,
+        events: &Receiver<Event>,
+        answers: Vec<Answer>,
+    ) -> Result<(), Failure> {
+        let mut watch = Watch::new(fleet, events, &self.dir, self.no_restart);
+        let answers = readiness::wait(&mut watch, answers)?;
+        self.announce(watch.fleet(), &answers)?;
+        for place in watch.fleet().places() {
+            let id = place.member.id;
+            if is_stranger(id, answers.iter()) {
+                note(format!(
+                    "node {id} does not belong to the cluster yet: keypact node add --id {id} admits it; otherwise delete {}",
+                    place.folder.display()
+                ));
+            }
+        }
+        watch.run()
     }
 
     /// The folder as it is also known elsewhere: who starts `up` in another one by mistake sees why the data is not there.

@@ -85,31 +85,49 @@ impl<'a> Watch<'a> {
         }
     }
 
+    pub(super) fn fleet(&self) -> &Fleet {
+        self.fleet
+    }
+
+    /// The id of a node that waits to be started again.
+    pub(super) fn restarting(&self) -> Option<u64> {
+        self.due.iter().next().map(|(index, _)| self.id(*index))
+    }
+
     pub(super) fn run(mut self) -> Result<(), Failure> {
         loop {
-            if self.fleet.running() == 0 && self.due.is_empty() {
-                return Err(Failure::wrong("all nodes have exited"));
-            }
-            let now = Instant::now();
-            if now >= self.look_at {
-                self.look_at = now + LOOK_EVERY;
-                self.look();
-            }
-            let next = self.due.values().copied().min().map_or(self.look_at, |due| due.min(self.look_at));
-            match self.events.recv_timeout(next.saturating_duration_since(Instant::now())) {
-                Ok(Event::Signal(name)) => {
-                    note(format!("\n{name}: stopping the nodes"));
-                    return Ok(());
-                }
-                Ok(Event::Ended { index, pid }) => {
-                    if let Some(status) = self.fleet.reap(index, pid)? {
-                        self.ended(index, pid, status);
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) => self.start_due(),
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the fleet itself holds a sender"),
+            if let Some(signal) = self.step(LOOK_EVERY)? {
+                note(format!("\n{signal}: stopping the nodes"));
+                return Ok(());
             }
         }
+    }
+
+    /// Handles the next event or what is due, and waits at most `patience` for that. Returns the name of a signal that came.
+    ///
+    /// # Errors
+    /// No node is left, or the system lost track of one.
+    pub(super) fn step(&mut self, patience: Duration) -> Result<Option<&'static str>, Failure> {
+        if self.fleet.running() == 0 && self.due.is_empty() {
+            return Err(Failure::wrong("all nodes have exited"));
+        }
+        let now = Instant::now();
+        if now >= self.look_at {
+            self.look_at = now + LOOK_EVERY;
+            self.look();
+        }
+        let next = self.due.values().copied().min().map_or(self.look_at, |due| due.min(self.look_at));
+        match self.events.recv_timeout(next.saturating_duration_since(Instant::now()).min(patience)) {
+            Ok(Event::Signal(name)) => return Ok(Some(name)),
+            Ok(Event::Ended { index, pid }) => {
+                if let Some(status) = self.fleet.reap(index, pid)? {
+                    self.ended(index, pid, status);
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => self.start_due(),
+            Err(RecvTimeoutError::Disconnected) => unreachable!("the fleet itself holds a sender"),
+        }
+        Ok(None)
     }
 
     fn id(&self, index: usize) -> u64 {
