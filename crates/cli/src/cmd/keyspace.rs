@@ -278,7 +278,10 @@ impl Alter {
             }
             _ if self.dry_run => keyspace.copying("ALTER", words, "alter", "altered").dry_run(),
             _ if may_copy => keyspace.copying("ALTER", words, "alter", "altered").run(&self.wait),
-            _ => keyspace.change("ALTER", &words, "altered"),
+            _ => {
+                keyspace.target.idempotently(|| keyspace.send("ALTER", &words))?;
+                keyspace.report("altered")
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::output::{say, say_json};
 use add::Add;
 use can_stop::CanStop;
 use subject::{Name, Subject};
-pub(super) use target::Target;
+pub(super) use target::{Target, is_uncertain};
 use view::{GROUPS, View};
 
 mod add;

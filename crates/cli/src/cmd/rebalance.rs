@@ -62,7 +62,8 @@ pub(super) struct MoveArgs {
 
 impl MoveArgs {
     pub(super) fn cancel(&self, command: &[&str], done: &str) -> Result<(), Failure> {
-        self.target.keyspace(&[command, &["CANCEL"]].concat())?;
+        let words = [command, &["CANCEL"]].concat();
+        self.target.idempotently(|| self.target.keyspace(&words))?;
         self.finish("cancelled", &[], done)
     }
 
@@ -74,12 +75,9 @@ impl MoveArgs {
         done: &str,
     ) -> Result<(), Failure> {
         let select = |reply: Json| items(&reply).iter().filter(&relevant).cloned().collect::<Vec<_>>();
-        let ask = |words: &[&str]| self.target.keyspace(words).map(select);
         let words = [command, self.dry_run.then_some("DRYRUN").as_slice()].concat();
         // Planning twice does no harm.
-        let plan = ask(&words).or_else(|failure: Failure| {
-            if failure.text.starts_with("UNCERTAIN") { ask(&words) } else { Err(failure) }
-        })?;
+        let plan = self.target.idempotently(|| self.target.keyspace(&words)).map(select)?;
         if !self.target.json && !plan.is_empty() {
             say(rows(&["keyspace", "partition", "add", "remove", "leader", "bytes"], &plan) + "\n");
         }

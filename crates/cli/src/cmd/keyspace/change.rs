@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 
 use super::render::{items, size, time_remaining};
 use super::{Named, dry_run};
+use crate::cmd::node::is_uncertain;
 use crate::failure::Failure;
 use crate::output::{counted, note, say, say_json};
 use crate::signals;
@@ -112,16 +113,13 @@ impl Change<'_> {
 
     /// An election may hide whether the change has begun.
     fn begin(&self, signals: &Receiver<()>, progress: &mut Progress) -> Result<(), Failure> {
-        let Err(failure) = self.send_watched(signals, progress) else { return Ok(()) };
-        if !failure.text.starts_with("UNCERTAIN") && !failure.text.ends_with("the outcome is not known") {
-            return Err(failure);
-        }
-        match self.patiently(signals, Change::running)? {
-            Some(_) => Ok(()),
-            // It names the policy to be reached, so repeating it does no harm.
-            None if self.kind == "alter" => self.send().map(drop),
-            None => Err(failure),
-        }
+        let mut attempt = || -> Result<(), Failure> {
+            let Err(failure) = self.send_watched(signals, progress) else { return Ok(()) };
+            let has_begun = is_uncertain(&failure) && self.patiently(signals, Change::running)?.is_some();
+            if has_begun { Ok(()) } else { Err(failure) }
+        };
+        // An alteration names the policy to be reached, so repeating it does no harm.
+        if self.kind == "alter" { self.keyspace.target.idempotently(attempt) } else { attempt() }
     }
 
     /// Its row in `KEYSPACE MOVES`. The node that answers then knows all that the catalog's leader knew.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Named;
+use crate::cmd::node::is_uncertain;
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -17,18 +18,33 @@ pub(super) fn run(keyspace: &Named, entry: String, is_forced: bool) -> Result<()
     let until = Instant::now() + PATIENCE;
     let mut has_noted = false;
     loop {
-        let Err(failure) = keyspace.send("REFUSE", &waiting) else { return keyspace.report("resumed") };
-        if failure.text.ends_with("only FORCE may follow the entry") {
-            keyspace.send("REFUSE", &words)?;
-            note("this node's release cannot tell whether the partition has resumed; check `keypact status`");
-            return keyspace.report("unconfirmed");
-        }
-        let Some(start) = failure.text.find(RECORDED) else { return Err(failure) };
-        if !failure.text.starts_with("UNCERTAIN") || Instant::now() >= until {
+        let failure = match keyspace.target.idempotently(|| record(keyspace, &waiting)) {
+            Ok(None) => return keyspace.report("resumed"),
+            Ok(Some(failure)) => failure,
+            Err(failure) if failure.text.ends_with("only FORCE may follow the entry") => {
+                keyspace.target.idempotently(|| keyspace.send("REFUSE", &words))?;
+                note(
+                    "this node's release cannot tell whether the partition has resumed; check `keypact status`",
+                );
+                return keyspace.report("unconfirmed");
+            }
+            Err(failure) => return Err(failure),
+        };
+        if !is_uncertain(&failure) || Instant::now() >= until {
+            let start = failure.text.find(RECORDED).unwrap_or(0);
             return Err(Failure { text: failure.text[start..].to_owned(), ..failure });
         }
         if !std::mem::replace(&mut has_noted, true) {
             note(format!("{RECORDED}; waiting for the replicas to reload"));
         }
+    }
+}
+
+/// Succeeds if the refusal is recorded, and then returns why the partition has not resumed, unless it has.
+fn record(keyspace: &Named, words: &[String]) -> Result<Option<Failure>, Failure> {
+    match keyspace.send("REFUSE", words) {
+        Ok(_) => Ok(None),
+        Err(failure) if failure.text.contains(RECORDED) => Ok(Some(failure)),
+        Err(failure) => Err(failure),
     }
 }

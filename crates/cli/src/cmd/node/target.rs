@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// A change that has no effect in this time may have been lost with its leader, and is sent again.
 const RESEND_SECONDS: u64 = 2;
+/// How often an idempotent change is sent again. A node holds each copy through an election, so a few are enough.
+const REPETITIONS_MAX: usize = 2;
 
 // Which cluster a command addresses, and how it prints.
 #[derive(Args, Clone)]
@@ -75,6 +77,11 @@ impl From<Unconfirmed> for Failure {
             }
         }
     }
+}
+
+/// Whether a command that failed so may have taken effect: the node said that, or its reply was lost.
+pub(crate) fn is_uncertain(failure: &Failure) -> bool {
+    failure.text.starts_with("UNCERTAIN") || failure.text.ends_with("the outcome is not known")
 }
 
 /// The status of the node that gave the `latest`, or else of another member. A removed node comes last.
@@ -172,6 +179,40 @@ impl Target {
     /// Sends `KEYSPACE` with these arguments, at most once.
     pub(crate) fn keyspace(&self, arguments: &[&str]) -> Result<Json, Failure> {
         self.call(&[&["KEYSPACE"], arguments].concat())
+    }
+
+    /// Calls `send`, which makes an idempotent change, and calls it again while the outcome is not known.
+    ///
+    /// Only a success ends that doubt. A repetition that is refused says nothing about the copy before it, so the failure names both.
+    pub(crate) fn idempotently<T>(&self, mut send: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+        let mut doubt = match send() {
+            Err(failure) if is_uncertain(&failure) => failure,
+            result => return result,
+        };
+        let asking = self.connect.asking(STATUS_TIMEOUT)?;
+        let mut refusal = String::new();
+        for _ in 0..REPETITIONS_MAX {
+            thread::sleep(POLL_INTERVAL);
+            // The node may hang or be gone, and this finds another.
+            if self.first_answer(&asking).is_err() {
+                break;
+            }
+            match send() {
+                Err(failure) if is_uncertain(&failure) => {
+                    doubt = failure;
+                    refusal.clear();
+                }
+                Err(failure) if failure.code != Failure::interrupted().code => {
+                    refusal = format!("; the repetition failed: {}", failure.text);
+                    if !["CLUSTERDOWN", "TRYAGAIN"].iter().any(|code| failure.text.starts_with(code)) {
+                        break;
+                    }
+                }
+                result => return result,
+            }
+        }
+        doubt.text.push_str(&refusal);
+        Err(doubt)
     }
 
     /// As [`Target::keyspace`], for a question that the caller repeats. After a failure, the next goes to a node that answers.
