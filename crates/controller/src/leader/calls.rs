@@ -7,6 +7,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::peers::inquiry::Outstanding;
 
+use crate::commands::reply::has_code;
 use crate::controller::SECOND_NS;
 
 /// A result that nobody collects in this time belongs to an abandoned task.
@@ -80,5 +81,82 @@ impl Calls {
         self.results
             .end_if(|result| result.as_ref().is_some_and(|(_, at_ns)| now_ns >= at_ns + RESULT_KEPT_NS))
             .for_each(drop);
+    }
+}
+
+/// The catalog entries of one request. Each is applied or refused by itself.
+#[derive(Debug)]
+pub(super) struct Proposals {
+    calls: Vec<Call>,
+    /// Those of the first calls, in the same order.
+    results: Vec<Value>,
+}
+
+impl Proposals {
+    pub(super) fn new(calls: Vec<Call>) -> Proposals {
+        Proposals { calls, results: Vec::new() }
+    }
+
+    /// The result of the whole request; `None` while any entry is in flight.
+    ///
+    /// It is `OK` if all entries were applied, the first refusal if none was, and otherwise `UNCERTAIN`.
+    pub(super) fn poll(&mut self, calls: &mut Calls) -> Option<Value> {
+        while let Some(&call) = self.calls.get(self.results.len()) {
+            self.results.push(calls.poll(call)?);
+        }
+        let Some(failure) = self.results.iter().find(|result| !result.is_ok()) else {
+            return Some(Value::ok());
+        };
+        let may_be_applied = |result: &Value| result.is_ok() || has_code(result, "UNCERTAIN");
+        Some(match failure {
+            Value::Error(error) if !may_be_applied(failure) && self.results.iter().any(may_be_applied) => {
+                let text = format!(
+                    "a part of the change was refused ({}), but the rest may have been applied",
+                    error.message
+                );
+                Value::error("UNCERTAIN", text)
+            }
+            _ => failure.clone(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn result(code: &'static str) -> Value {
+        if code == "OK" { Value::ok() } else { Value::error(code, "a reason") }
+    }
+
+    #[test]
+    fn a_request_is_refused_only_if_none_of_its_entries_may_be_applied() {
+        let rows: [(&[&'static str], &str); 12] = [
+            (&[], "OK"),
+            (&["OK", "OK"], "OK"),
+            (&["ERR"], "ERR"),
+            (&["UNCERTAIN"], "UNCERTAIN"),
+            (&["NOTLEADER", "NOTLEADER"], "NOTLEADER"),
+            (&["ERR", "NOTLEADER"], "ERR"),
+            (&["OK", "ERR"], "UNCERTAIN"),
+            (&["ERR", "OK"], "UNCERTAIN"),
+            (&["OK", "NOTLEADER"], "UNCERTAIN"),
+            (&["OK", "UNCERTAIN"], "UNCERTAIN"),
+            (&["UNCERTAIN", "NOTLEADER"], "UNCERTAIN"),
+            (&["ERR", "UNCERTAIN"], "UNCERTAIN"),
+        ];
+        for (codes, expected) in rows {
+            let mut calls = Calls::new(1);
+            let begun: Vec<Call> = codes.iter().map(|_| calls.begin()).collect();
+            let mut proposals = Proposals::new(begun.clone());
+            // An entry that the log does not take is answered before the earlier ones are committed.
+            for (call, &code) in begun.iter().zip(codes).rev() {
+                assert!(proposals.poll(&mut calls).is_none(), "{codes:?} has an entry in flight");
+                calls.complete(call.0, result(code), 0);
+            }
+            let reply = proposals.poll(&mut calls).expect("every entry has its result");
+            let is_expected = if expected == "OK" { reply.is_ok() } else { has_code(&reply, expected) };
+            assert!(is_expected, "{codes:?} gave {reply:?}");
+        }
     }
 }

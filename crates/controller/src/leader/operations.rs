@@ -9,7 +9,7 @@ use keypact_router::Services;
 use keypact_support::plant::NodeBug;
 
 use super::admin::{self, Decision, Goal};
-use super::calls::Call;
+use super::calls::{Call, Proposals};
 use super::fencing::{self, Fencing};
 use super::keyspaces::Keyspaces;
 use super::leases::Announcement;
@@ -35,7 +35,7 @@ enum Stage {
     Assessing(Box<Assessment>),
     /// Waits to know that this node still leads.
     Confirming(Call),
-    Committing(Vec<Call>, Goal),
+    Committing(Proposals, Goal),
     Waiting(Goal),
     Propagating {
         announcement: Announcement,
@@ -187,7 +187,8 @@ impl Operation {
                 Err("malformed catalog change".to_owned())
             }
             Request::Records(entry) => {
-                self.stage = Stage::Committing(vec![shared.calls.propose(cx, entry)], Goal::Committed);
+                self.stage =
+                    Stage::Committing(Proposals::new(vec![shared.calls.propose(cx, entry)]), Goal::Committed);
                 return;
             }
         };
@@ -201,7 +202,7 @@ impl Operation {
         self.stage = match goal {
             Goal::Committed if changes.is_empty() => Stage::Done { index: cx.catalog().applied_index() },
             goal => Stage::Committing(
-                changes.into_iter().map(|change| shared.calls.change(cx, change)).collect(),
+                Proposals::new(changes.into_iter().map(|change| shared.calls.change(cx, change)).collect()),
                 goal,
             ),
         };
@@ -254,17 +255,14 @@ impl Operation {
             Stage::Confirming(call) => {
                 Some(if shared.calls.poll(*call)?.is_ok() { Stage::Done { index } } else { Stage::Rejected })
             }
-            Stage::Committing(calls, goal) => {
-                while let Some(call) = calls.last() {
-                    let result = shared.calls.poll(*call)?;
-                    calls.pop();
-                    if has_code(&result, "NOTLEADER") {
-                        return Some(Stage::Rejected);
-                    }
-                    if !result.is_ok() {
-                        self.reply = result;
-                        return Some(Stage::Done { index });
-                    }
+            Stage::Committing(proposals, goal) => {
+                let result = proposals.poll(&mut shared.calls)?;
+                if has_code(&result, "NOTLEADER") {
+                    return Some(Stage::Rejected);
+                }
+                if !result.is_ok() {
+                    self.reply = result;
+                    return Some(Stage::Done { index });
                 }
                 Some(Stage::Waiting(goal.clone()))
             }
