@@ -156,7 +156,7 @@ exemptions! {
     InFlightOnFailedLink, "in-flight-on-failed-link", "operate/troubleshooting.md",
         "Writes in flight on the failed link are treated as in a failover";
     BehindScript, "behind-script", "build/transactions.md",
-        "A transaction across partitions locks the whole partition of each script in it, so all other commands there wait for its commit.";
+        "A transaction across partitions locks the whole partition of each script in it, so commands for other keys there wait for it too. Scans and stale reads ignore that lock.";
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/recovery.md",
         "Each partition takes the most advanced surviving log, including entries that are not known to be committed.";
     NoSurvivingCopy, "no-surviving-copy", "operate/recovery.md",
