@@ -14,7 +14,8 @@ pub(super) struct Deliveries {
     pub(super) frames: Vec<(NodeId, u64)>,
     /// The peers whose connections were reset.
     pub(super) resets: Vec<NodeId>,
-    pub(super) commands: Vec<(ConnectionId, Command)>,
+    /// Each command with its connection, and its place there.
+    pub(super) commands: Vec<(ConnectionId, u64, Command)>,
     /// Whether the disk was full, or the disk or a worker was holding up a job.
     pub(super) is_hindered: bool,
     buffer: Vec<u8>,

@@ -69,7 +69,7 @@ impl ClusterProcess {
 
     fn serve(&mut self, client: ClientId, request: NodeRequest, out: &mut Effects<Self>) {
         let connection = request.connection;
-        self.deliveries.commands.push(((client, connection), request.command.clone()));
+        self.deliveries.commands.push(((client, connection), request.place, request.command.clone()));
         // The server, too, serves no client before it has joined.
         let is_joining =
             self.node().options().gateway && self.node().catalog().roster().node(self.node().id()).is_none();

@@ -35,7 +35,7 @@ fn may_select(script: &Command) -> bool {
 }
 
 /// Whether the command may hold or await keyspaces that its keys do not show.
-fn reaches_beyond_keys(command: &Command) -> bool {
+pub(super) fn reaches_beyond_keys(command: &Command) -> bool {
     let spec = command.spec();
     spec.is_keyspace_wide()
         || spec.name == "swapdb"

@@ -1,9 +1,11 @@
 use keypact_data::containment::injected::WORD;
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 use keypact_simulator::{ClientId, MILLISECOND_NS as MS};
 
 use super::record::{Fault, FaultRecord, Scope};
 use super::requests;
+use super::script_locks::ScriptLocks;
 use crate::clients::{Span, parse_command};
 
 const NODES: [NodeId; 4] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)];
@@ -234,19 +236,49 @@ fn a_description_has_the_latest_fault_on_each_side_of_the_scope() {
     assert!(outside.contains(r#"Change("s2"), Period { from_ns: 7, until_ns: 8 }"#), "{text}");
 }
 
+/// One connection has sent these commands at 100 ms.
+fn script_locks(commands: &str) -> ScriptLocks {
+    let mut locks = ScriptLocks::default();
+    for (place, command) in (0..).zip(commands.split(';')) {
+        locks.note((ClientId(0), 0), place, &parse_command(command), 100 * MS);
+    }
+    locks
+}
+
 #[test]
-fn only_a_script_inside_a_transaction_may_lock_its_whole_partition() {
+fn only_a_script_in_a_transaction_across_partitions_may_lock_its_whole_partition() {
     let cases = [
         ("MULTI; EVAL return(1) 1 s1:a; SET s2:a 1; EXEC", true),
         ("MULTI; EVAL return(1) 1 s2:a; SET s1:a 1; EXEC", false),
-        ("MULTI; SET s1:a 1; EXEC; EVAL return(1) 1 s1:a", false),
+        ("MULTI; SET s1:a 1; SET s2:a 1; EXEC; EVAL return(1) 1 s1:a", false),
+        ("MULTI; EVAL return(1) 1 s1:a; SET s2:a 1", false),
+        ("MULTI; EVAL return(1) 1 s1:a; SET s2:a 1; DISCARD; MULTI; EXEC", false),
+        ("SET s2:a 1; MULTI; EVAL return(1) 1 s1:a; SET s1:a 1; EXEC", false),
+        ("MULTI; EVAL return(1) 1 s1:k0{t}a; SET s1:k0{t}b 1; EXEC", false),
+        // A range can end between two keys with the same tag.
+        ("MULTI; EVAL return(1) 1 s1:k0{t}a; SET s1:k3{t}a 1; EXEC", true),
+        ("MULTI; EVAL return(1) 1 s1:a; DBSIZE; EXEC", true),
+        ("MULTI; EVAL return(1) 1 s1:a; SELECT 1; SET s1:a 1; EXEC", true),
+        ("WATCH s2:a; MULTI; EVAL return(1) 1 s1:a; EXEC", true),
+        ("WATCH s2:a; UNWATCH; MULTI; EVAL return(1) 1 s1:a; EXEC", false),
     ];
     for (commands, expected) in cases {
-        let mut locks = FaultRecord::default().script_locks;
-        for command in commands.split(';') {
-            locks.note((ClientId(0), 0), &parse_command(command), 5 * MS);
-        }
-        assert_eq!(locks.may_cover("s1", 5 * MS), expected, "{commands}");
-        assert!(!locks.may_cover("s1", 6 * MS), "{commands}");
+        assert_eq!(script_locks(commands).may_cover("s1", 100 * MS, 1_000), expected, "{commands}");
+    }
+}
+
+#[test]
+fn a_script_may_lock_its_partition_until_a_result_or_the_deadline() {
+    const EXEC: u64 = 3;
+    // Each case has one reply at 200 ms.
+    for (place, reply, expected) in [
+        (EXEC, Value::Array(Vec::new()), [true, true, false, false]),
+        (EXEC, Value::error("UNCERTAIN", "no outcome"), [true, true, true, false]),
+        (0, Value::ok(), [true, true, true, false]),
+    ] {
+        let mut locks = script_locks("MULTI; EVAL return(1) 1 s1:a; SET s2:a 1; EXEC");
+        locks.note_reply((ClientId(0), 0), place, &reply, 200 * MS);
+        let may_cover = |since_ms: u64| locks.may_cover("s1", since_ms * MS, 1_000);
+        assert_eq!([50, 150, 250, 1_101].map(may_cover), expected, "{reply:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use keypact_node::PeerFrame;
 use keypact_protocol::NodeId;
-use keypact_simulator::{MILLISECOND_NS, Observer, Violation};
+use keypact_simulator::{ClientId, MILLISECOND_NS, Observer, Violation};
 
 use super::record::Fault;
 use super::requests;
@@ -14,6 +14,7 @@ use crate::cluster::ClusterProcess;
 use crate::cluster::deliveries::fingerprint;
 use crate::cluster::swarm::stage::Shared;
 use crate::node::disk::NodeDisk;
+use crate::node::process::NodeReply;
 
 pub(crate) struct FaultWatch {
     stage: Shared,
@@ -60,9 +61,9 @@ impl Observer<ClusterProcess> for FaultWatch {
         for peer in &deliveries.resets {
             record.add(Fault::Link(*peer, node), now_ns, now_ns);
         }
-        for (connection, command) in &deliveries.commands {
+        for (connection, place, command) in &deliveries.commands {
             record.couplings.note(*connection, command);
-            record.script_locks.note(*connection, command, now_ns);
+            record.script_locks.note(*connection, *place, command, now_ns);
             requests::note(command, record, now_ns);
         }
         let lead_ms = clock_lead_ms(process, now_ns);
@@ -86,6 +87,18 @@ impl Observer<ClusterProcess> for FaultWatch {
 
     fn sent(&mut self, now_ns: u64, from: NodeId, to: NodeId, frame: &PeerFrame) -> Result<(), Violation> {
         self.stage.borrow_mut().faults.sent(from, to, fingerprint(frame, &mut self.buffer), now_ns);
+        Ok(())
+    }
+
+    fn replied(
+        &mut self,
+        now_ns: u64,
+        _: NodeId,
+        client: ClientId,
+        reply: &NodeReply,
+    ) -> Result<(), Violation> {
+        let locks = &mut self.stage.borrow_mut().faults.script_locks;
+        locks.note_reply((client, reply.connection), reply.place, &reply.value, now_ns);
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
-use super::standing_faults::StandingFault;
+use super::standing_faults::{COMMAND_TIMEOUT_MS, StandingFault};
 use crate::clients::{self, Answer, Workload, has_error_code, is_unavailable, parse_command, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::layouts::{self, Layout};
@@ -33,8 +33,6 @@ const RECOVERY_NS: u64 = 40 * SECOND_NS;
 const SHORTEST_FAULT_NS: u64 = 1_500 * MILLISECOND_NS;
 /// Once a partition has resumed, a router waits up to this long for the old leader before it resends a command.
 const RESEND_NS: u64 = 250 * MILLISECOND_NS;
-/// A transaction that began this long before a fault may still hold its locks. It is the default of `command_timeout_ms`.
-const TRANSACTION_NS: u64 = 10 * SECOND_NS;
 
 #[derive(Debug)]
 struct Probe {
@@ -110,8 +108,8 @@ impl Trial {
         let began_ms = *began_ns / MILLISECOND_NS;
         let is_late = probe.deadline_ns < Some(answer.now_ns);
         if is_late && probe.lock_wait_ns(*fault) > 0 {
-            let since_ns = began_ns.saturating_sub(TRANSACTION_NS);
-            let may_be_locked = stage.faults.script_locks.may_cover(&probe.keyspaces[0].name, since_ns);
+            let locks = &stage.faults.script_locks;
+            let may_be_locked = locks.may_cover(&probe.keyspaces[0].name, *began_ns, COMMAND_TIMEOUT_MS);
             require(Exemption::BehindScript.applies(may_be_locked), "served-during-fault", || {
                 format!(
                     "{fault:?} began at {began_ms} ms and spared {spared:?}, but {probe:?} was not served in time"

@@ -16,7 +16,7 @@ const RESUME_NS: u64 = 3 * SECOND_NS;
 const DISK_HANG_NS: u64 = 2 * SECOND_NS;
 const LEADER_HANG_NS: u64 = 5 * SECOND_NS;
 /// A server's default.
-const COMMAND_TIMEOUT_MS: u64 = 10_000;
+pub(super) const COMMAND_TIMEOUT_MS: u64 = 10_000;
 /// Every sync of a slow disk outlasts this `disk_hang_ms`.
 const SLOW_DISK_HANG_MS: u64 = 500;
 const SLOW_SYNC_MS: (u64, u64) = (600, 900);
