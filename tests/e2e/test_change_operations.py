@@ -58,6 +58,21 @@ def test_a_dry_run_states_the_copy_and_the_contract(shared_cluster):
     assert keyspace(node, "MOVES") == [] and keyspace(node, "INFO", "dry")["partitions"] == 1
 
 
+def test_a_copy_keeps_an_option_that_a_concurrent_change_has_set(node):
+    run(node, "KEYSPACE CREATE both", "SET both:k v")
+    with node.connect() as copier, node.connect() as setter:
+        assert [copier("PING"), setter("PING")] == ["PONG", "PONG"]
+        # The node reads both requests in one batch, so it proposes the second while it assesses the first.
+        node.pause()
+        copier.send("KEYSPACE", "ALTER", "both", "PARTITIONS", 2)
+        setter.send("KEYSPACE", "ALTER", "both", "MAXSTALENESS", 300)
+        node.resume()
+        assert [copier.read(), setter.read()] == ["OK", "OK"]
+    wait_for_end(node)
+    row = keyspace(node, "INFO", "both")
+    assert (row["partitions"], row["maxstaleness"], node("GET", "both:k")) == (2, 300, b"v")
+
+
 def test_a_reason_names_a_key_only_to_users_who_may_read_it(node):
     run(node, "KEYSPACE CREATE hr", "XADD hr:secret-log 1-0 f v")
     run(node, *(f"ACL SETUSER {name} on >x +@all ~{name}:*" for name in ("hr", "shop")))
