@@ -288,6 +288,31 @@ def test_a_transaction_in_doubt_is_listed_and_then_resolved(cluster):
         assert len(set(wait_for(lambda pair=pair: first.client().mget(pair)))) == 1
 
 
+def test_a_partition_that_lacks_followers_keeps_no_key_locked_in_another(make_cluster):
+    # A lock that lasts until the transaction's deadline outlasts every wait of this test.
+    cluster = make_cluster(command_timeout_ms=120_000)
+    create(cluster.nodes[0], healthy="REPLICATION raft", stalled="REPLICATION leader-follower ACKS 2")
+    assert cluster.nodes[0]("MSET", "healthy:n", 0, "stalled:n", 0) == "OK"
+    leader = cluster.leader("stalled")
+    follower = next(node for node in cluster.nodes if node is not leader)
+
+    def retries():
+        return fields(leader("TXN", "INFO"))["retries"]
+
+    with leader.connect() as writer, leader.connect() as client:
+        assert pipeline(client, "MULTI", "INCR healthy:n", "INCR stalled:n") == ["OK", "QUEUED", "QUEUED"]
+        earlier_retries = retries()
+        follower.kill()
+        # This entry cannot commit, and the transaction's locks in its partition come after it.
+        writer.send("SET", "stalled:other", 1)
+        assert leader("GET", "healthy:n") == b"0"
+        client.send("EXEC")
+        wait_for(lambda: retries() > earlier_retries, "the transaction to give up an attempt")
+        assert leader("INCR", "healthy:n") == 1
+        follower.start()
+        assert client.read() == [2, 1]
+
+
 def test_a_value_larger_than_a_log_entry_crosses_partitions(nodes, client):
     members = [bytes([n]) * (1 << 20) for n in range(17)]
     assert [client("SADD", "r:large", member) for member in members] == [1] * 17
