@@ -96,6 +96,23 @@ fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
     }
 }
 
+/// The first query in Chinese has such a job, which loads the dictionary.
+#[test]
+fn the_parts_of_a_fan_out_wait_for_a_working_leader_after_a_long_job_has_planned_them() {
+    let mut cluster = cluster(3, &[]);
+    let (leader, follower) = cluster.pair();
+    cluster.hold_jobs(follower);
+    let asked = cluster.ask(follower, 2, "KEYS none");
+    cluster.assert_unanswered_after(TIMEOUT_MS + 1_000, &[asked]);
+    cluster.hold_jobs(leader);
+    cluster.ask(leader, 1, "SET k v");
+    cluster.settle();
+    cluster.release_jobs(follower);
+    cluster.assert_unanswered_after(TIMEOUT_MS + 1_000, &[asked]);
+    cluster.release_jobs(leader);
+    assert_eq!(cluster.until_told(&[asked]), ["*0"]);
+}
+
 #[test]
 fn a_read_waits_for_a_chains_tail_that_works_through_its_backlog() {
     let mut cluster = cluster(3, &["a REPLICATION chain READS tail"]);

@@ -659,12 +659,14 @@ impl Connection {
                         query.begin_round(fan_out.timeout_ms());
                     }
                 }
-                let header = Header {
+                let mut header = Header {
                     routed_ns: scope.env.now_ns(),
                     recipient: Recipient::FanOut,
                     is_pinned: true,
                     ..header
                 };
+                // The job that planned these parts may have taken longer than the command's timeout.
+                header.postpone_deadline(self.queue.progress_ns);
                 for (seq, (group, command)) in (0..).zip(parts) {
                     let order = self.take_order();
                     let header = Header { order, seq, is_write: command.spec().is_write(), ..header };
