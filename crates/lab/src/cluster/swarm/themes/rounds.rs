@@ -55,6 +55,10 @@ impl Theme for Rounds {
         for disk in &mut setup.disks {
             disk.workers = disk.workers.punctual().with_whole_entries();
         }
+        // A staged script holds back its pipeline, and takes at least 10 ms to apply. A server stages only writes of megabytes.
+        for (options, _) in &mut setup.configs {
+            options.staging_above_bytes = usize::MAX;
+        }
     }
 
     fn counters(&self) -> Vec<&'static str> {
