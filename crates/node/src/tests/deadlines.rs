@@ -99,7 +99,8 @@ fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
 /// The first query in Chinese has such a job, which loads the dictionary.
 #[test]
 fn the_parts_of_a_fan_out_wait_for_a_working_leader_after_a_long_job_has_planned_them() {
-    let mut cluster = cluster(3, &[]);
+    // With a single partition, the command would be no fan-out.
+    let mut cluster = cluster(3, &["a"]);
     let (leader, follower) = cluster.pair();
     cluster.hold_jobs(follower);
     let asked = cluster.ask(follower, 2, "KEYS none");
