@@ -477,7 +477,7 @@ impl Reservations {
         owners.into_iter().for_each(|owner| self.end(cx, owner));
     }
 
-    pub(super) fn expire(&mut self, cx: &mut Services<'_>, link: &Link) {
+    pub(super) fn expire(&mut self, cx: &mut Services<'_>, link: &mut Link) {
         // Renewals may be queued behind a large message that is being decoded, or is still arriving.
         for reservation in
             self.by_owner.values_mut().filter(|reservation| !link.is_decoding(reservation.id.node))
@@ -491,8 +491,13 @@ impl Reservations {
         }
         self.end_where(cx, &|reservation| reservation.idle_ticks > LEASE_TICKS);
         if super::lacks_followers(cx, self.group) {
-            // Before its first round, a reservation may be waiting for entries that cannot commit.
-            self.end_where(cx, &|reservation| reservation.claim.is_some());
+            // Before its first round, a reservation may be waiting for entries that cannot commit. Its driver keeps its locks in other
+            // partitions until it gets a response.
+            let is_waiting = |reservation: &Reservation| reservation.claim.is_some();
+            for reservation in self.by_owner.values().filter(|reservation| is_waiting(reservation)) {
+                link.respond(cx, self.group, reservation.id, Response::Failed);
+            }
+            self.end_where(cx, &is_waiting);
         }
     }
 

@@ -213,6 +213,30 @@ fn a_transaction_behind_a_write_that_cannot_commit_frees_its_other_keys() {
     assert_stalled_partition_blocks_no_other(Some("SET b:other 2"), ["SET a:k new", "SET b:k new"]);
 }
 
+/// The leader ends a waiting reservation at its next tick, within 100 ms. The driver's first renewal can take twice as long.
+#[test]
+fn a_leader_without_followers_tells_the_driver_when_it_ends_a_waiting_reservation() {
+    let Roles { mut cluster, coordinator, client, .. } = Roles::new("leader-follower ACKS 2");
+    cluster.crash(coordinator, true);
+    assert_eq!(cluster.call(client, 7, "MSET a:other 2 default-key 2"), Value::ok());
+    assert_eq!(cluster.run(client, 7, "SET b:other 2"), "nothing");
+    for text in ["READWRITE", "MULTI", "SET a:k new", "SET b:k new"] {
+        cluster.call(client, SESSION, text);
+    }
+    let transaction = cluster.ask(client, SESSION, "EXEC");
+    let mut delayed_reads = 0;
+    for _ in 0..10 {
+        cluster.settle();
+        let read = cluster.ask(client, 8, "GET a:k");
+        cluster.settle();
+        delayed_reads += usize::from(cluster.told(read) == "nothing");
+        cluster.advance(110);
+        assert_eq!(cluster.told(read), "old");
+    }
+    assert!(delayed_reads > 0, "the attempts lock the key while they wait");
+    assert_eq!(cluster.told(transaction), "nothing", "it is still being retried");
+}
+
 #[test]
 fn a_leader_without_followers_still_serves_a_transaction_that_only_reads() {
     let Roles { mut cluster, coordinator, client, .. } = Roles::new("leader-follower ACKS 2");
