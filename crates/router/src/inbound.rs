@@ -115,6 +115,8 @@ struct Received {
     /// The term that the sender named, or else the replica's on arrival. In a later one, the sender may have sent further writes to
     /// another leader.
     term: Option<u64>,
+    /// Its wait for room has been counted.
+    has_lacked_room: bool,
 }
 
 /// The current generation of one forwarded stream.
@@ -192,7 +194,7 @@ impl Stream {
 
     /// Starts the command whose turn it is, or parks it. Returns whether it started.
     fn start(&mut self, id: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) -> bool {
-        let Received { command, conditions, at_ns, term } = received;
+        let Received { command, conditions, at_ns, term, has_lacked_room } = received;
         let group = self.sender.key.group;
         let place = self.next_place;
         let origin = Origin::Remote(id);
@@ -206,8 +208,9 @@ impl Stream {
         let admission = replica.as_mut().map(|replica| replica.admit(candidate, freshness, env));
         let Some(replica) = replica.filter(|_| admission == Some(Admission::Now)) else {
             let lacks_room = admission == Some(Admission::Backpressured);
-            env.shared.counters.waits_for_room += u64::from(lacks_room);
-            self.parked.insert(place, Received { command, conditions, at_ns, term });
+            env.shared.counters.waits_for_room += u64::from(lacks_room && !has_lacked_room);
+            let has_lacked_room = has_lacked_room || lacks_room;
+            self.parked.insert(place, Received { command, conditions, at_ns, term, has_lacked_room });
             let now_ns = env.now_ns();
             if lacks_room && now_ns < at_ns + ROOM_WAIT_NS {
                 env.shared.timers.set_no_later(TimerKey::ResumeInbound(id), now_ns + FAST_SWEEP_NS);
@@ -220,7 +223,7 @@ impl Stream {
         let head = StreamHead { origin, client, command: &command, freshness, is_write, is_resent: false };
         let turn = replica.turn_of(head, env);
         if turn == Turn::Later {
-            self.parked.insert(place, Received { command, conditions, at_ns, term });
+            self.parked.insert(place, Received { command, conditions, at_ns, term, has_lacked_room });
             return false;
         }
         self.next_place += 1;
@@ -437,8 +440,8 @@ impl Inbound {
         }
         stream.used_ns = env.now_ns();
         stream.is_refused |= is_outdated;
-        let received =
-            Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns(), term };
+        let conditions = conditions.unwrap_or_default();
+        let received = Received { command, conditions, at_ns: env.now_ns(), term, has_lacked_room: false };
         stream.receive(id, place, received, groups, env);
     }
 

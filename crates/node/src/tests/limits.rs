@@ -96,6 +96,17 @@ fn forwarded_writes_start_soon_after_there_is_room() {
     assert_eq!(cluster.nodes[&leader].counters().redirects, redirects);
 }
 
+#[test]
+fn a_forwarded_write_counts_once_while_it_waits_at_the_leader() {
+    let mut cluster = small_tail(3);
+    let (leader, other) = cluster.pair();
+    fill_tail(&mut cluster, leader);
+    let waits = cluster.nodes[&leader].counters().waits_for_room;
+    cluster.ask(other, 1, "INCR n");
+    cluster.advance(30);
+    assert_eq!(cluster.nodes[&leader].counters().waits_for_room, waits + 1);
+}
+
 /// A checkpoint makes room piece by piece: those go first that have waited longest, and who comes now goes behind them.
 #[test]
 fn who_waits_longest_for_room_goes_first() {
