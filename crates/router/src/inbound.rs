@@ -38,7 +38,7 @@ const PARKED_MAX: usize = 4_096;
 /// The stored reply to a resend's first copy is kept for at least this long after the resend arrives.
 const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
 /// How long a command waits here for room in the log. A refusal would cost its sender about as long, and a resend of its whole pipeline.
-/// After that it is refused, so that a leader which stays short of room holds no commands, and their senders know that none was applied.
+/// After that it is refused, because no account covers its memory here, and only a command that is back at its sender can fail as not applied.
 const ROOM_WAIT_NS: u64 = 50 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
