@@ -37,9 +37,9 @@ const STREAMS_MAX: usize = 65_536;
 const PARKED_MAX: usize = 4_096;
 /// The stored reply to a resend's first copy is kept for at least this long after the resend arrives.
 const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
-/// How long a command waits here for room in the log. A refusal would cost its sender about as long, and a resend of its whole pipeline.
+/// How long a command waits here for room in the log. A refusal would cost its sender a whole sweep, and a resend of its whole pipeline.
 /// After that it is refused, because no account covers its memory here, and only a command that is back at its sender can fail as not applied.
-const ROOM_WAIT_NS: u64 = 50 * MS;
+pub(crate) const ROOM_WAIT_NS: u64 = 20 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
 /// Peer processes for which the highest forgotten generation is kept.

@@ -80,6 +80,20 @@ fn a_full_log_is_no_missing_leader() {
     );
 }
 
+/// A write that is at the leader when its deadline passes would be uncertain.
+#[test]
+fn a_forwarded_write_without_room_is_refused_whenever_its_deadline_passes() {
+    for timeout_ms in (1_000..1_050).step_by(10) {
+        let mut cluster = small_tail(3);
+        let (leader, other) = cluster.pair();
+        fill_tail(&mut cluster, leader);
+        cluster.nodes.get_mut(&other).expect("it runs").shared.options.command_timeout_ms = timeout_ms;
+        let held = cluster.ask(other, 1, "INCR n");
+        cluster.advance(timeout_ms + 100);
+        assert_eq!(cluster.told(held), "-TRYAGAIN", "with a timeout of {timeout_ms} ms");
+    }
+}
+
 /// A short lack of room delays a forwarded pipeline no longer than a local one. If it were sent back, it would wait for its node's next sweep.
 #[test]
 fn forwarded_writes_start_soon_after_there_is_room() {

@@ -15,7 +15,8 @@ use keypact_shared::wire::{Frame, Inquiry, Signal, StreamStatus};
 
 use super::{Route, Sent, Stream};
 use crate::connection::queue::{Header, Queue};
-use crate::router::Scope;
+use crate::inbound::ROOM_WAIT_NS;
+use crate::router::{SWEEP_NS, Scope};
 
 /// A forwarded command is asked about after this many rounds, and then as often.
 const ROUNDS_PER_INQUIRY: u64 = 2;
@@ -23,6 +24,8 @@ const ROUNDS_PER_INQUIRY: u64 = 2;
 const TIMEOUT_MS_PER_MIB: u64 = 300;
 /// A write may be stored by two nodes in turn, and wait for two syncs at each.
 const SYNCS_PER_WRITE: u64 = 4;
+/// Covers the time until the next sweep, and a wait for room at the leader that begins just before it.
+const BUSY_MARGIN_NS: u64 = SWEEP_NS + ROOM_WAIT_NS;
 
 /// What slow disks add to `forward_timeout_ms`.
 fn write_syncs_ms(group: GroupId, shared: &Shared) -> u64 {
@@ -44,10 +47,12 @@ impl Stream {
         self.follow_progress(queue, scope);
         let hold_ms = scope.env.config().hold_ms + scope.env.shared.peers.cluster_patience_ms();
         let progress_ns = self.progress_ns;
+        let margin_ns = self.deadline_margin_ns(scope.env.now_ns());
         while let Some(request) = self.waiting.pop_front_if(|request| {
             (scope.has_passed(request.header.routed_ns.max(self.answered_ns).max(progress_ns), hold_ms)
                 && !request.header.is_resent())
-                || scope.is_past_deadline(request.header.arrived_ns.max(progress_ns))
+                || scope
+                    .is_past_deadline(request.header.arrived_ns.max(progress_ns).saturating_sub(margin_ns))
         }) {
             let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
             let is_busy = match scope.groups.get(self.group).filter(|replica| replica.core.leads()) {
@@ -80,6 +85,14 @@ impl Stream {
         if !self.waiting.is_empty() {
             self.resume(queue, scope.env);
         }
+    }
+
+    /// How long before its deadline a waiting command is refused. A leader that has just lacked room would probably hold it again, and
+    /// a write whose deadline passes there ends as uncertain, although it is not applied.
+    fn deadline_margin_ns(&self, now_ns: u64) -> u64 {
+        let is_busy =
+            self.refusal.is_some_and(|refusal| refusal.is_busy && now_ns <= refusal.at_ns + BUSY_MARGIN_NS);
+        if is_busy { BUSY_MARGIN_NS } else { 0 }
     }
 
     /// The error for a command that no leader has taken in time.
