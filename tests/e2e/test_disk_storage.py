@@ -7,7 +7,18 @@ from pathlib import Path
 
 import feeds
 import pytest
-from changing import alter, assert_holds, contents, fields, fill, keyspace, pipeline, run, wait_for_equal_replicas
+from changing import (
+    alter,
+    assert_holds,
+    contents,
+    fields,
+    fill,
+    has_policy,
+    keyspace,
+    pipeline,
+    run,
+    wait_for_equal_replicas,
+)
 from followed_backup import following
 from harness import Error, keypact, wait_for
 from memory_limit import documented_bytes
@@ -76,7 +87,8 @@ def test_every_type_is_served_from_disk_and_returns_to_memory(make_cluster, repl
     wait_for_equal_replicas(node)
 
     expected = contents(node, "d:")
-    alter(node, "d", "STORAGE memory")
+    node.cli("keyspace", "alter", "d", "--storage", "memory")
+    assert has_policy(node, "d", "STORAGE memory") and keyspace(node, "MOVES") == []
     assert_holds(cluster.nodes, expected, "d:")
     wait_for(lambda: not list(cluster.directory.glob("*/data/spill-*")), "the files to be deleted")
 

@@ -89,7 +89,9 @@ impl AlterArgs {
     pub(super) fn may_copy(&self) -> bool {
         let structure =
             [&self.replication, &self.partitioning, &self.partitions, &self.durability, &self.order];
-        structure.into_iter().any(Option::is_some) || !self.split.is_empty()
+        structure.into_iter().any(Option::is_some)
+            || !self.split.is_empty()
+            || self.alterable.has("STORAGE", "memory")
     }
 
     pub(super) fn into_words(self) -> Vec<String> {
@@ -97,5 +99,28 @@ impl AlterArgs {
             self;
         PolicyArgs { replication, partitioning, partitions, reads, durability, order, split, alterable }
             .words()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    fn may_copy(flags: &str) -> bool {
+        let command = AlterArgs::augment_args(Command::new("alter").no_binary_name(true));
+        let matches = command.try_get_matches_from(flags.split(' ')).expect("the flags exist");
+        AlterArgs::from_arg_matches(&matches).expect("the values are valid").may_copy()
+    }
+
+    #[test]
+    fn a_change_of_storage_copies_only_on_the_way_to_memory() {
+        for flags in ["--storage memory", "--reads stale --storage MEMORY", "--storage disk --partitions 2"] {
+            assert!(may_copy(flags), "{flags}");
+        }
+        for flags in ["--storage disk", "--reads stale"] {
+            assert!(!may_copy(flags), "{flags}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use keypact_node::internal::option_table::{Flag, Form, OPTIONS, Scope};
 use crate::input::duration::{self, MILLISECOND};
 use crate::input::size;
 
-/// The flags that change a keyspace without copying its keys.
+/// The flags that change a keyspace without copying its keys, except on the way from disk to memory.
 pub(super) type Alterable = TableFlags<false>;
 /// The flags that concern regions. They stand apart because a cluster that is being bootstrapped does not know its nodes' regions yet.
 pub(super) type RegionArgs = TableFlags<true>;
@@ -29,6 +29,11 @@ impl<const IS_REGIONAL: bool> TableFlags<IS_REGIONAL> {
 
     pub(super) fn words(&self) -> Vec<String> {
         self.0.clone()
+    }
+
+    /// Whether the option with this keyword was given this value.
+    pub(super) fn has(&self, name: &str, value: &str) -> bool {
+        self.0.as_chunks().0.iter().any(|[option, given]| option == name && given.eq_ignore_ascii_case(value))
     }
 }
 
