@@ -90,6 +90,8 @@ pub struct ClusterClock {
     evidence: Evidence,
     /// A peer's time beyond this offset contradicts the witnesses.
     ceiling_ns: i64,
+    /// The witnesses support a peer's time up to this offset, however large the step to it is.
+    plausible_ns: i64,
     bound_ns: i64,
     tolerance_ns: i64,
     carriers: Carriers,
@@ -192,6 +194,7 @@ impl ClusterClock {
             revision: 0,
             evidence: Evidence::None,
             ceiling_ns: i64::MAX,
+            plausible_ns: i64::MIN,
             bound_ns: nanoseconds(config.clock_skew_bound_ms),
             tolerance_ns: 0,
             carriers: Carriers::None,
@@ -259,7 +262,7 @@ impl ClusterClock {
                 self.raise(offset_ns);
             }
             // The peer may have yet to notice that the clocks were set back. A large step needs the witnesses.
-            _ if offset_ns > self.ceiling_ns.min(self.known.offset_ns.saturating_add(self.bound_ns)) => {}
+            _ if offset_ns > self.peer_limit_ns() => {}
             _ if NodeBug::TimeIgnoresCauses.is_planted() => {}
             _ => {
                 if time.is_confirmed {
@@ -269,6 +272,15 @@ impl ClusterClock {
             }
         }
         self.advance(own);
+    }
+
+    /// The greatest offset to which a peer can raise a confirmed time.
+    ///
+    /// A peer that has counted other witnesses may be anywhere between the two middle clocks of an even number. No majority is behind it
+    /// there, so it never comes back, and this node must follow.
+    fn peer_limit_ns(&self) -> i64 {
+        let supported_ns = self.known.offset_ns.max(self.plausible_ns);
+        self.ceiling_ns.min(supported_ns.saturating_add(self.bound_ns))
     }
 
     fn raise(&mut self, offset_ns: i64) {
@@ -295,6 +307,7 @@ impl ClusterClock {
     pub(super) fn consult_witnesses(&mut self, own: Context) -> Option<Interval> {
         let interval = self.witnesses.interval(own);
         self.ceiling_ns = i64::MAX;
+        self.plausible_ns = interval.map_or(i64::MIN, |it| it.plausible_ns);
         if let Some(Interval { earliest_ns, latest_ns, is_complete, .. }) = interval {
             let is_agreed = is_complete || latest_ns.saturating_sub(earliest_ns) <= self.bound_ns;
             if is_agreed {
@@ -369,5 +382,59 @@ impl ClusterClock {
             self.known.offset_ns = target_ns.clamp(time_ns.saturating_sub(SLEW_NS), time_ns);
         }
         self.advance(own);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+    const TRUE_MS: u64 = 1_700_000_000_000;
+    /// The error of the time that node 1 has confirmed at first.
+    const FIRST_MS: i64 = -510;
+
+    fn clocks(error_ms: i64) -> Context {
+        Context { now_ns: 1_000 * MS, wall_ms: TRUE_MS.saturating_add_signed(error_ms) }
+    }
+
+    fn confirmed(error_ms: i64) -> Timestamp {
+        Timestamp { unix_ns: clocks(error_ms).wall_ms * MS, is_confirmed: true }
+    }
+
+    /// The first row is seed 2185627496 of scenario `swarm`, in which a joining node took the time from the two latest clocks.
+    #[test]
+    fn a_peer_raises_the_time_by_a_large_step_only_as_far_as_half_of_the_clocks() {
+        // The number of witnesses, the errors of those that node 1 hears with its own first, the peer's error, and whether it follows.
+        let rows: [(u64, &[i64], i64, bool); 11] = [
+            (4, &[989, 571, -994, -510], 571, true),
+            (4, &[-510, 571, -994, 989], 571, true),
+            (4, &[989, 571, -994], 571, true),
+            // The delay of a ping makes the peer's clock seem earlier than its time.
+            (4, &[989, 570, -994, -510], 571, true),
+            (4, &[989, 571, -994, -510], 1_072, false),
+            (4, &[-510, HOUR_MS, -510, -510], HOUR_MS, false),
+            (4, &[HOUR_MS, -510, -510, -510], HOUR_MS, false),
+            (4, &[-510, HOUR_MS, -510], HOUR_MS, false),
+            (4, &[-510, HOUR_MS], HOUR_MS, false),
+            (2, &[-510, HOUR_MS], HOUR_MS, false),
+            (5, &[-510, HOUR_MS, HOUR_MS, -510, -510], HOUR_MS, false),
+        ];
+        for (witnesses, errors_ms, peer_ms, follows) in rows {
+            let case = format!("{errors_ms:?} of {witnesses}, {peer_ms}");
+            let own = clocks(errors_ms[0]);
+            let mut clock = ClusterClock::new(&NodeConfig::new(NodeId(1), Vec::new()));
+            clock.witnesses.set_members((1..=witnesses).map(NodeId));
+            clock.observe(NodeId(2), confirmed(FIRST_MS), own);
+            for (peer, error_ms) in (2..).zip(&errors_ms[1..]) {
+                clock.witnesses.record(NodeId(peer), clocks(*error_ms));
+            }
+            clock.consult_witnesses(own);
+            assert_eq!(clock.base().unix_ms(own), clocks(FIRST_MS).wall_ms, "{case}");
+
+            clock.observe(NodeId(2), confirmed(peer_ms), own);
+            let expected_ms = if follows { peer_ms } else { FIRST_MS };
+            assert_eq!(clock.base().unix_ms(own), clocks(expected_ms).wall_ms, "{case}");
+        }
     }
 }

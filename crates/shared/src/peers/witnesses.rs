@@ -39,6 +39,8 @@ struct Reading {
 pub(super) struct Interval {
     /// A majority has reached this.
     pub(super) earliest_ns: i64,
+    /// Half of the clocks, and more than one of two, have reached this. It exceeds `earliest_ns` only if their number is even.
+    pub(super) plausible_ns: i64,
     /// A majority has not passed this.
     pub(super) latest_ns: i64,
     /// The same, however late the messages were.
@@ -122,8 +124,10 @@ impl Witnesses {
         };
         let offsets = sorted(|reading| reading.offset_ns);
         let majority = self.members.len() / 2 + 1;
+        let half = if self.members.len() > 2 { self.members.len().div_ceil(2) } else { majority };
         Some(Interval {
             earliest_ns: offsets[offsets.len().checked_sub(majority)?],
+            plausible_ns: offsets[offsets.len() - half],
             latest_ns: offsets[majority - 1],
             proven_latest_ns: sorted(|reading| reading.greatest_ns)[majority - 1],
             is_complete: offsets.len() == self.members.len() && offsets.len() > 2,
