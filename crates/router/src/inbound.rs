@@ -30,16 +30,13 @@ use keypact_support::units::MS;
 use smallvec::SmallVec;
 
 use crate::router::{FAST_SWEEP_NS, discard_ending};
-use crate::stream::RETENTION_MARGIN_MS;
+use crate::stream::{RETENTION_MARGIN_MS, ROOM_WAIT_NS};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.
 const PARKED_MAX: usize = 4_096;
 /// The stored reply to a resend's first copy is kept for at least this long after the resend arrives.
 const RESEND_WAIT_NS: u64 = RETENTION_MARGIN_MS / 2 * MS;
-/// How long a command waits here for room in the log. A refusal would cost its sender a whole sweep, and a resend of its whole pipeline.
-/// After that it is refused, because no account covers its memory here, and only a command that is back at its sender can fail as not applied.
-pub(crate) const ROOM_WAIT_NS: u64 = 20 * MS;
 const IDLE_NS: u64 = 60_000 * MS;
 const SWEEP_NS: u64 = 10_000 * MS;
 /// Peer processes for which the highest forgotten generation is kept.

@@ -12,10 +12,10 @@ use keypact_shared::env::{Env, Shared};
 use keypact_shared::errors;
 use keypact_shared::jobs::progress::round_ns;
 use keypact_shared::wire::{Frame, Inquiry, Signal, StreamStatus};
+use keypact_support::units::MS;
 
 use super::{Route, Sent, Stream};
 use crate::connection::queue::{Header, Queue};
-use crate::inbound::ROOM_WAIT_NS;
 use crate::router::{SWEEP_NS, Scope};
 
 /// A forwarded command is asked about after this many rounds, and then as often.
@@ -24,6 +24,9 @@ const ROUNDS_PER_INQUIRY: u64 = 2;
 const TIMEOUT_MS_PER_MIB: u64 = 300;
 /// A write may be stored by two nodes in turn, and wait for two syncs at each.
 const SYNCS_PER_WRITE: u64 = 4;
+/// How long a forwarded command waits at the leader for room in the log. A refusal would cost its sender a whole sweep, and a resend of its
+/// pipeline. After that it is refused, because no account covers its memory there, and only its sender can fail it as not applied.
+pub(crate) const ROOM_WAIT_NS: u64 = 20 * MS;
 /// Covers the time until the next sweep, and a wait for room at the leader that begins just before it.
 const BUSY_MARGIN_NS: u64 = SWEEP_NS + ROOM_WAIT_NS;
 

@@ -16,6 +16,7 @@ mod tracking;
 
 use std::collections::VecDeque;
 
+pub(crate) use deadlines::ROOM_WAIT_NS;
 use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
 use keypact_data::internal::prefetch;
