@@ -93,11 +93,22 @@ def keys(server, database=0):
 
 
 def align_stream_counters(original, copy):
-    """As the manual says, no command resets the greatest deleted id, or sets more entries read than were added."""
+    """As the manual says, no command resets the greatest deleted id, or sets more entries read than had been added by then."""
     if original[2] == b"0-0":
         copy[2] = b"0-0"
     for stream in (original, copy):
-        stream[4:] = [(name, last, read and min(read, stream[3]), *rest) for name, last, read, *rest in stream[4:]]
+        stream[4:] = [
+            (name, last, read and min(read, added_until(stream, last)), *rest) for name, last, read, *rest in stream[4:]
+        ]
+
+
+def added_until(stream, last):
+    """The most entries that a group can have read when it has reached this id."""
+
+    def parts(entry_id):
+        return [int(part) for part in entry_id.split(b"-")]
+
+    return stream[3] - sum(parts(entry_id) > parts(last) for entry_id, _ in stream[0])
 
 
 def assert_equal(node, target):
@@ -142,6 +153,18 @@ def test_the_target_equals_the_source_after_random_writes(source, start_target, 
     assert (status["phase"], status["full_copies"]) == ("done", 1)
     assert_equal(source, target)
     assert (target("FCALL", "hello", 0), target("PEXPIRETIME", "007")) == (b"hey", FUTURE_MS)
+
+
+def test_a_group_that_has_read_too_many_entries_keeps_the_true_count_at_the_target(source, start_target, export):
+    target = start_target("redis8")
+    exporter = export(source, target)
+    wait_for(lambda: exporter.status().get("phase") == "following", "the exporter to follow")
+    run(source, "XADD s 1-1 a 1", "XADD s 1-2 a 1", "XADD s 1-3 a 1", "XGROUP CREATE s g 1-1 ENTRIESREAD 2")
+    run(source, "XREADGROUP GROUP g c STREAMS s >", "XADD s 1-4 a 1")
+    exporter.finish()
+    counts = [contents(server)[0, b"s"][0][4][2] for server in (source, target)]
+    assert counts == [4, 3]
+    assert_equal(source, target)
 
 
 class Bank:
