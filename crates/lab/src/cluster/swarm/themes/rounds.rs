@@ -6,6 +6,7 @@
 //! | `round-answers-all` | every call is answered soon, whatever the other clients do |
 //! | `round-keeps-order` | each reply has the exact count of its client's increments |
 
+use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Swarm, Violation};
@@ -57,7 +58,10 @@ impl Theme for Rounds {
         }
         // A staged script holds back its pipeline, and takes at least 10 ms to apply. A server stages only writes of megabytes.
         for (options, _) in &mut setup.configs {
-            options.staging_above_bytes = usize::MAX;
+            let defaults =
+                NodeOptions::new(NodeConfig::new(options.config.id, options.config.members.clone()));
+            options.staging_above_bytes = defaults.staging_above_bytes;
+            options.entry_part_bytes = defaults.entry_part_bytes;
         }
     }
 
